@@ -22,16 +22,17 @@ const (
 
 // WithMaxKeys limits the number of cached entries. The default is 100,000. For Cache.
 func WithMaxKeys(keys int) Option {
-	return cacheBound("WithMaxKeys", keys, func(o *options) { o.maxKeys = keys })
+	return sizeBound("WithMaxKeys", callCache, keys, func(o *options) { o.maxKeys = keys })
 }
 
 // WithMaxBytes limits the total size of the cached keys and values. The default is 64 MiB. For Cache.
+// For CreateFeed, it limits the unacknowledged changes, to at least 1 MiB and by default 1 GiB.
 func WithMaxBytes(size int) Option {
-	return cacheBound("WithMaxBytes", size, func(o *options) { o.maxBytes = size })
+	return sizeBound("WithMaxBytes", callCache|callCreateFeed, size, func(o *options) { o.maxBytes, o.feedBytes = size, new(uint64(size)) })
 }
 
-func cacheBound(name string, bound int, set func(*options)) Option {
-	return Option{name, callCache, func(o *options) error {
+func sizeBound(name string, calls calls, bound int, set func(*options)) Option {
+	return Option{name, calls, func(o *options) error {
 		if bound < 1 {
 			return invalid(reasonInvalidOption, "%s is %d; it must be at least 1", name, bound)
 		}

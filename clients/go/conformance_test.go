@@ -177,6 +177,12 @@ func (r *caseRun) expand(value any) any {
 // do runs one operation. The result uses the suite's field names.
 func (r *caseRun) do(step map[string]any) (map[string]any, error) {
 	r.t.Helper()
+	if run, given := queueSteps[step["op"]]; given {
+		return run(r, r.t.Context(), step)
+	}
+	if run, given := feedSteps[step["op"]]; given {
+		return run(r, r.t.Context(), step)
+	}
 	if name, given := step["name"].(string); given {
 		return r.index(context.Background(), name, step)
 	}
@@ -433,9 +439,13 @@ func (r *caseRun) condition(given map[string]any) kvstore.Condition {
 
 func (r *caseRun) operation(given map[string]any) kvstore.Operation {
 	r.t.Helper()
-	key := given["key"].(string)
+	key, _ := given["key"].(string)
 	options := r.options(given)
 	switch given["op"] {
+	case "enqueue":
+		return kvstore.OpEnqueueText(given["queue"].(string), given["value"].(string), options...)
+	case "finish":
+		return kvstore.OpFinish(r.job(given["claim"]))
 	case "touch":
 		if ttl, ok := given["ttl"]; ok {
 			return kvstore.OpTouch(key, r.seconds(ttl))
@@ -472,6 +482,8 @@ func shapeOfResult(op string, result kvstore.OperationResult) map[string]any {
 		return shape(result.Entry)
 	case "delete":
 		return map[string]any{"deleted": result.Deleted}
+	case "enqueue":
+		return map[string]any{"id": result.JobID}
 	}
 	return map[string]any{"version": number(result.Version), "sum": json.Number(strconv.FormatInt(result.Sum, 10))}
 }
@@ -541,6 +553,23 @@ func (r *caseRun) options(step map[string]any) (options []kvstore.Option) {
 		case "op", "key", "value", "raw_base64", "entries", "keys", "expect", "error", "why", "when", "do", "otherwise", "callers", "times":
 		case "by", "merge", "json_patch", "delimiter", "id", "ids", "mistake", "other_key", "content", "through":
 		case "time_ms", "to_version", "pattern", "dry_run":
+		case "queue", "claim", "claims", "calls", "failures", "permanent", "counter", "name", "changes":
+		case "delay":
+			options = append(options, kvstore.WithDelay(r.seconds(value)))
+		case "max_deliveries":
+			options = append(options, kvstore.WithMaxDeliveries(uint32(r.unsigned(value))))
+		case "backoff":
+			options = append(options, kvstore.WithBackoff(r.seconds(value)))
+		case "wait":
+			options = append(options, kvstore.WithWait(r.seconds(value)))
+		case "max_bytes":
+			options = append(options, kvstore.WithMaxBytes(int(r.unsigned(value))))
+		case "user":
+			options = append(options, kvstore.WithUser(value.(string)))
+		case "state":
+			if value == true {
+				options = append(options, kvstore.WithState())
+			}
 		case "versions":
 			options = append(options, kvstore.WithVersions(uint32(r.unsigned(value))))
 		case "keep":

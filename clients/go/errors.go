@@ -29,6 +29,10 @@ var (
 	ErrLeaseNotFound = errors.New("kvstore: lease not found")
 	// ErrLockLost means that a lock did not last, so another holder may have run. Metadata["key"] is the lock's name.
 	ErrLockLost = errors.New("kvstore: lock lost")
+	// ErrClaimLost means that a job's claim has ended, or that a lease does not hold its feed. Nothing was written.
+	ErrClaimLost = errors.New("kvstore: claim lost")
+	// ErrFeedNotFound means that the feed does not exist.
+	ErrFeedNotFound = errors.New("kvstore: feed not found")
 	// ErrPatchFailed means that a patch does not apply to the document. Nothing was written.
 	ErrPatchFailed = errors.New("kvstore: patch failed")
 	// ErrUnsupported means that the node, or a proxy in front of it, does not implement the call. The request was not applied.
@@ -59,7 +63,9 @@ const (
 	errorDomain              = "kvstore"
 	reasonCacheTooLarge      = "CACHE_TOO_LARGE"
 	reasonCallbackFailed     = "CALLBACK_FAILED"
+	reasonClaimLost          = "CLAIM_LOST"
 	reasonFailedPrecondition = "FAILED_PRECONDITION"
+	reasonFeedNotFound       = "FEED_NOT_FOUND"
 	reasonFieldNotFound      = "FIELD_NOT_FOUND"
 	reasonInvalidEndpoint    = "INVALID_ENDPOINT"
 	reasonInvalidJSON        = "INVALID_JSON"
@@ -143,6 +149,10 @@ func (e *Error) Is(target error) bool {
 		return e.Reason == reasonLeaseNotFound
 	case ErrLockLost:
 		return e.Reason == reasonLockLost
+	case ErrClaimLost:
+		return e.Reason == reasonClaimLost
+	case ErrFeedNotFound:
+		return e.Reason == reasonFeedNotFound
 	case ErrPatchFailed:
 		return e.Reason == reasonPatchFailed
 	case ErrUnsupported:
@@ -189,7 +199,7 @@ func (e *Error) isOverQuota() bool {
 // recorded it under the request id. After any other rejection, a delayed attempt may still be applied.
 func (e *Error) settles() bool {
 	switch e.Reason {
-	case reasonVersionMismatch, reasonKeyNotFound, reasonFieldNotFound, reasonLeaseNotFound, reasonPatchFailed:
+	case reasonVersionMismatch, reasonKeyNotFound, reasonFieldNotFound, reasonLeaseNotFound, reasonPatchFailed, reasonClaimLost:
 		return true
 	}
 	return false

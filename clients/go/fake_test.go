@@ -39,6 +39,7 @@ type fake struct {
 	queries   pb.QueryServiceServer // nil: UNIMPLEMENTED
 	history   pb.HistoryServiceServer
 	totals    pb.AggregationServiceServer
+	queues    pb.QueueServiceServer
 
 	calls   atomic.Int32  // excludes GetRing calls and shared streams
 	rings   atomic.Int32  // GetRing calls
@@ -132,6 +133,9 @@ func (f *fake) serve(t *testing.T, listener net.Listener) *fake {
 	if f.totals != nil {
 		pb.RegisterAggregationServiceServer(f.server, f.totals)
 	}
+	if f.queues != nil {
+		pb.RegisterQueueServiceServer(f.server, f.queues)
+	}
 	healthpb.RegisterHealthServer(f.server, f.health)
 	server := f.server // A test may start another one.
 	go func() { _ = server.Serve(listener) }()
@@ -218,7 +222,7 @@ func refusalWithRetry(code codes.Code, reason string, after time.Duration) error
 
 var sentinels = []error{ErrInvalidArgument, ErrVersionMismatch, ErrOverloaded, ErrUnavailable, ErrOutcomeUnknown, ErrCorruption, ErrClosed,
 	ErrUnauthenticated, ErrPermissionDenied, ErrKeyNotFound, ErrFieldNotFound, ErrLeaseNotFound, ErrPatchFailed, ErrUnsupported,
-	ErrQuotaExceeded, ErrLockLost, ErrDecode}
+	ErrQuotaExceeded, ErrLockLost, ErrDecode, ErrClaimLost, ErrFeedNotFound}
 
 // mustBe checks that err is an *Error that matches want and no other sentinel. If want is nil, no sentinel may match.
 func mustBe(t *testing.T, err, want error) *Error {

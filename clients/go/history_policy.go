@@ -44,9 +44,10 @@ func WithVersions(versions uint32) Option {
 }
 
 // WithKeep sets how long a replaced or deleted version is kept, rounded up to whole seconds. The default is the
-// policy's current value, or 90 days. For EnableHistory and EnableHistoryPattern.
+// policy's current value, or 90 days. For EnableHistory and EnableHistoryPattern. For CreateFeed, it sets how long an
+// unacknowledged change is kept, by default 7 days.
 func WithKeep(keep time.Duration) Option {
-	return Option{"WithKeep", policyChanges, func(o *options) error {
+	return Option{"WithKeep", policyChanges | callCreateFeed, func(o *options) error {
 		// WithKeep(90) means 90 ns, and rounding that up would delete the history.
 		seconds, err := ttlSeconds(keep)
 		if err != nil || keep < time.Second {

@@ -116,6 +116,8 @@ type stubs struct {
 	pb.HistoryServiceClient
 	pb.AggregationServiceClient
 	pb.PastStateServiceClient
+	pb.QueueServiceClient
+	pb.FeedServiceClient
 	pb.PipelineServiceClient
 	multiplexer *multiplexer
 	connection  *renewingConnection // for unary calls and the multiplexer; identifies the node
@@ -125,6 +127,7 @@ func newStubs(connection grpc.ClientConnInterface, unary *renewingConnection, mu
 	return stubs{
 		pb.NewKvServiceClient(connection), pb.NewQueryServiceClient(connection),
 		pb.NewHistoryServiceClient(connection), pb.NewAggregationServiceClient(connection), pb.NewPastStateServiceClient(connection),
+		pb.NewQueueServiceClient(connection), pb.NewFeedServiceClient(connection),
 		pb.NewPipelineServiceClient(connection), multiplexer, unary,
 	}
 }

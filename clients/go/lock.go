@@ -232,7 +232,7 @@ func isTransient(err error) bool {
 // attempt tries to acquire the lock with one lease. On failure it revokes that lease, which removes the key even if
 // a put with an unknown outcome was applied.
 func (a *acquisition) attempt(ctx context.Context) (*Lock, error) {
-	lease, err := a.grant(ctx)
+	lease, err := a.client.newHolderLease(ctx, a.ttl)
 	if err != nil {
 		return nil, err
 	}
@@ -255,17 +255,6 @@ func (a *acquisition) attempt(ctx context.Context) (*Lock, error) {
 	lock := &Lock{name: a.name, token: token, lease: lease}
 	go lock.watchRevocation()
 	return lock, nil
-}
-
-func (a *acquisition) grant(ctx context.Context) (*LeaseHandle, error) {
-	// Single calls get the client's timeout, so that a frozen node cannot use up a long wait.
-	ctx, cancel := context.WithTimeout(ctx, a.client.timeout)
-	defer cancel()
-
-	if err := a.client.learnLockTTL(ctx); err != nil {
-		return nil, err
-	}
-	return a.client.NewLease(ctx, cmp.Or(a.ttl, a.client.defaultLockTTL()))
 }
 
 func (a *acquisition) put(ctx context.Context, lease LeaseID) (uint64, error) {

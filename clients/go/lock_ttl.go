@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"cmp"
 	"context"
 	"strconv"
 	"strings"
@@ -18,6 +19,18 @@ const (
 	lockTTLMin    = 10 * time.Second
 	lockTTLMax    = time.Hour
 )
+
+// newHolderLease grants the lease of a lock's holder or a feed's consumer. A ttl of 0 selects the default lock TTL.
+func (c *Client) newHolderLease(ctx context.Context, ttl time.Duration) (*LeaseHandle, error) {
+	// Single calls get the client's timeout, so that a frozen node cannot use up a long wait.
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+
+	if err := c.learnLockTTL(ctx); err != nil {
+		return nil, err
+	}
+	return c.NewLease(ctx, cmp.Or(ttl, c.defaultLockTTL()))
+}
 
 // learnLockTTL fetches the default lock TTL, unless a GetRing response has already provided it. It has the retries of a
 // read, and also fails over from a frozen node.

@@ -57,8 +57,16 @@ const (
 	callEnableHistoryPattern
 	callRangeAt
 	callPurgeHistoryPrefix
+	callEnqueue
+	callOpEnqueue
+	callClaimJobs
+	callRenewClaims
+	callWork
+	callCreateFeed
+	callReadFeed
+	callConsume
 
-	writes  = callPut | callDelete | callBatchPut | callTxn | callTouch | callPatch | callGrantLease | callRollback
+	writes  = callPut | callDelete | callBatchPut | callTxn | callTouch | callPatch | callGrantLease | callRollback | callEnqueue
 	reads   = callGet | callBatchGet | ranges | counts
 	ranges  = callRange | callScan | callListFolder | queries
 	queries = callQuery | callQueryPage | callExplain
@@ -80,7 +88,9 @@ var callNames = map[calls]string{
 	callQueryCount: "QueryCount", callExplain: "Explain", callCreateIndex: "CreateIndex",
 	callEnableHistory: "EnableHistory", callHistory: "History or HistoryPrefix", callRollback: "Rollback",
 	callApplyRollback: "ApplyRollback", callAggregate: "Aggregate", callEnableHistoryPattern: "EnableHistoryPattern",
-	callRangeAt: "RangeAt", callPurgeHistoryPrefix: "PurgeHistoryPrefix",
+	callRangeAt: "RangeAt", callPurgeHistoryPrefix: "PurgeHistoryPrefix", callEnqueue: "Enqueue", callOpEnqueue: "OpEnqueue",
+	callClaimJobs: "ClaimJobs", callRenewClaims: "RenewClaims", callWork: "Work", callCreateFeed: "CreateFeed",
+	callReadFeed: "ReadFeed", callConsume: "Consume",
 }
 
 type options struct {
@@ -144,13 +154,24 @@ type options struct {
 	sinceMs         *uint64
 	deletedOnly     bool
 	skipUnreachable bool
+
+	delaySeconds   uint32
+	maxDeliveries  *uint32
+	backoffSeconds *uint32
+	waitSeconds    *uint32
+	concurrency    int
+	feedBytes      *uint64
+	user           string
 }
 
 // WithTTL makes the written keys expire after ttl, which must be positive and is rounded up to whole seconds.
 // For Put, PutText, PutRaw, BatchPut, BatchPutText, OpPut, OpPutText, OpPutRaw, OpAdd and Rollback. For Lock,
-// TryLock and Campaign, it sets the TTL of the lock's lease.
+// TryLock, Campaign and Consume, it sets the TTL of the lease. For ClaimJobs, RenewClaims and Work, it sets the TTL
+// of the claims.
 func WithTTL(ttl time.Duration) Option {
-	return Option{"WithTTL", callPut | callBatchPut | callOpPut | callOpAdd | callLock | callCampaign | callRollback, func(o *options) error {
+	const keys = callPut | callBatchPut | callOpPut | callOpAdd | callRollback
+	const holders = callLock | callCampaign | callConsume | callClaimJobs | callRenewClaims | callWork
+	return Option{"WithTTL", keys | holders, func(o *options) error {
 		seconds, err := ttlSeconds(ttl)
 		o.ttl = &seconds
 		return err
@@ -162,6 +183,19 @@ func ttlSeconds(ttl time.Duration) (uint32, error) {
 		return 0, invalid(reasonInvalidTTL, "the ttl is %v; it must be above 0 and at most %d seconds", ttl, uint32(math.MaxUint32))
 	}
 	return uint32((ttl + time.Second - 1) / time.Second), nil
+}
+
+// secondsOption rounds a duration, which may be 0, up to whole seconds.
+func secondsOption(name string, calls calls, duration time.Duration, set func(*options, uint32)) Option {
+	return Option{name, calls, func(o *options) error {
+		seconds, err := ttlSeconds(duration)
+		if err != nil && duration != 0 {
+			return invalid(reasonInvalidOption, "%s is %v; it must be from 0 to %d seconds", name, duration, uint32(math.MaxUint32))
+		}
+
+		set(o, seconds)
+		return nil
+	}}
 }
 
 // WithKeepTTL keeps the key's current TTL or lease. If the key is missing, the call fails with [ErrKeyNotFound]. It
@@ -183,8 +217,8 @@ func WithIfVersion(version uint64) Option {
 }
 
 // WithRequestID sets the write's idempotency key, 1 to 64 bytes. Retries with the same id within 10 minutes
-// are applied only once. By default, each call generates its own id. For all writes except DeleteRange and
-// Transact, and for GrantLease.
+// are applied only once. By default, each call generates its own id. For all writes of keys except DeleteRange and
+// Transact, and for GrantLease and Enqueue.
 func WithRequestID(id string) Option {
 	return option("WithRequestID", writes, func(o *options) { o.requestID = &id })
 }
@@ -232,9 +266,10 @@ func WithEnd(key string) Option {
 	return option("WithEnd", bounds|callRangeAt, func(o *options) { o.end, o.ends = key, append(o.ends, key) })
 }
 
-// WithLimit sets the maximum number of entries, at least 1. For Range, Scan and ListFolder.
+// WithLimit sets the maximum number of entries, at least 1. For Range, Scan and ListFolder. For ClaimJobs, it
+// sets the maximum number of jobs, from 1 (the default) to 100.
 func WithLimit(entries uint64) Option {
-	return option("WithLimit", ranges, func(o *options) { o.limit = &entries })
+	return option("WithLimit", ranges|callClaimJobs, func(o *options) { o.limit = &entries })
 }
 
 // WithPageSize sets the number of entries per page, from 1 to the server's maximum (10,000 by default).
@@ -279,8 +314,9 @@ func WithResume(saved string) Option {
 }
 
 // WithState first sends the current state of the keys as puts. It cannot be combined with a token. For Watch.
+// For CreateFeed, the feed delivers the current state first, and after each reset.
 func WithState() Option {
-	return option("WithState", callWatch, func(o *options) { o.state = true })
+	return option("WithState", callWatch|callCreateFeed, func(o *options) { o.state = true })
 }
 
 // WithProgress also yields a [ChangeProgress] when the initial state is complete and for each new token. For

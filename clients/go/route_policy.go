@@ -52,10 +52,12 @@ func routingKey(request any) (string, bool) {
 		if len(operations) == 0 {
 			operations = request.GetOtherwise()
 		}
-		if len(operations) == 0 {
-			return "", false
+		for _, operation := range operations {
+			// Only the server knows the keys of jobs.
+			if operation.GetEnqueue() == nil && operation.GetFinish() == nil {
+				return keyOfOperation(operation), true
+			}
 		}
-		return keyOfOperation(operations[0]), true
 	case *pb.BatchPutRequest:
 		for key := range request.GetEntries() {
 			return key, true

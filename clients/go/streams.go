@@ -11,6 +11,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
+
+	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
 const (
@@ -29,8 +31,8 @@ var errConnectionFull = errors.New("the connection is at the server's stream lim
 // connectionPool holds the connections to one endpoint.
 //
 // A server limits the concurrent streams of an HTTP/2 connection, and grpc queues further calls without an error.
-// Watches and sessions therefore have their own connections, so that unary calls never wait behind them, and
-// each connection carries at most streamsPerConnection of them.
+// Watches, sessions and long polls therefore have their own connections, so that other calls never wait behind them,
+// and each connection carries at most streamsPerConnection of them.
 //
 // grpc does not expose the server's limit, so the pool detects a lower one: opening a stream on a ready connection
 // needs no round trip, and blocks only at the limit. Nothing was sent then, so the stream can move to another
@@ -55,7 +57,18 @@ type streamConnection struct {
 
 // Invoke implements [grpc.ClientConnInterface].
 func (p *connectionPool) Invoke(ctx context.Context, method string, request, response any, options ...grpc.CallOption) error {
-	return p.unary.Invoke(ctx, method, request, response, options...)
+	if method != pb.QueueService_ClaimJobs_FullMethodName && method != pb.FeedService_ReadFeed_FullMethodName {
+		return p.unary.Invoke(ctx, method, request, response, options...)
+	}
+
+	connection, err := p.reserve()
+	if err != nil {
+		return err
+	}
+	defer connection.reserved.Add(-1)
+	connection.open.Add(1)
+	defer connection.open.Add(-1)
+	return connection.Invoke(ctx, method, request, response, options...)
 }
 
 // NewStream implements [grpc.ClientConnInterface].

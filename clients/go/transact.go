@@ -37,6 +37,7 @@ type Transaction struct {
 	writes       map[string]Operation
 	adds         map[string][]Operation // for keys that are not in writes
 	bases        map[string]*Entry      // the entry that a Put of the key updates
+	jobs         []Operation            // enqueues and finishes
 	comment      *string
 	failed       error // the first read or write that could not be done
 	pendingReads int
@@ -318,6 +319,7 @@ func (t *Transaction) commit(withWrites bool, lock *Lock, conflicts conflictCoun
 		for _, adds := range t.adds {
 			operations = append(operations, adds...)
 		}
+		operations = append(operations, t.jobs...)
 	}
 
 	if lock != nil {

@@ -16,11 +16,12 @@ type Condition struct {
 }
 
 // Operation is a transaction operation. See [OpPut], [OpPutText], [OpPutRaw], [OpGet], [OpDelete],
-// [OpAdd], [OpPatch], [OpTouch] and [OpPersist].
+// [OpAdd], [OpPatch], [OpTouch], [OpPersist], [OpEnqueue], [OpEnqueueText] and [OpFinish].
 type Operation struct {
-	message *pb.Operation
-	value   *any  // for OpPut, because an update needs the type
-	err     error // why it cannot be sent
+	message  *pb.Operation
+	value    *any         // for OpPut, because an update needs the type
+	finishes *finishState // for OpFinish of a job that Work has claimed
+	err      error        // why it cannot be sent
 }
 
 // TxnResult is the outcome of a transaction.
@@ -43,6 +44,8 @@ type OperationResult struct {
 	Entry *Entry
 	// Sum is the new value, for OpAdd.
 	Sum int64
+	// JobID is the new job's id, for OpEnqueue.
+	JobID string
 }
 
 // Absent holds if the key is missing.
@@ -223,7 +226,9 @@ func (c *Client) Txn(ctx context.Context, options ...Option) (*TxnResult, error)
 		return nil, err
 	}
 
+	endFinishes := beginFinishes(o.operations)
 	answer, err := invoke(ctx, c, write, request, stubs.Txn)
+	endFinishes(answer.GetSucceeded())
 	if err != nil {
 		return nil, err
 	}
@@ -249,6 +254,8 @@ func operationResultOf(message *pb.OperationResult) OperationResult {
 		return OperationResult{Version: kind.Patch.GetVersion()}
 	case *pb.OperationResult_Touch:
 		return OperationResult{Version: kind.Touch.GetVersion()}
+	case *pb.OperationResult_Enqueue:
+		return OperationResult{JobID: kind.Enqueue.GetId()}
 	}
 	if item := message.GetGet().GetItem(); item != nil {
 		return OperationResult{Entry: entryOf(item)}

@@ -1746,6 +1746,8 @@ type Operation struct {
 	//	*Operation_Add
 	//	*Operation_Patch
 	//	*Operation_Touch
+	//	*Operation_Enqueue
+	//	*Operation_Finish
 	Kind          isOperation_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1842,6 +1844,24 @@ func (x *Operation) GetTouch() *TouchOperation {
 	return nil
 }
 
+func (x *Operation) GetEnqueue() *EnqueueOperation {
+	if x != nil {
+		if x, ok := x.Kind.(*Operation_Enqueue); ok {
+			return x.Enqueue
+		}
+	}
+	return nil
+}
+
+func (x *Operation) GetFinish() *FinishOperation {
+	if x != nil {
+		if x, ok := x.Kind.(*Operation_Finish); ok {
+			return x.Finish
+		}
+	}
+	return nil
+}
+
 type isOperation_Kind interface {
 	isOperation_Kind()
 }
@@ -1876,6 +1896,16 @@ type Operation_Touch struct {
 	Touch *TouchOperation `protobuf:"bytes,6,opt,name=touch,proto3,oneof"`
 }
 
+type Operation_Enqueue struct {
+	// Adds a job to a queue.
+	Enqueue *EnqueueOperation `protobuf:"bytes,7,opt,name=enqueue,proto3,oneof"`
+}
+
+type Operation_Finish struct {
+	// Removes a claimed job.
+	Finish *FinishOperation `protobuf:"bytes,8,opt,name=finish,proto3,oneof"`
+}
+
 func (*Operation_Put) isOperation_Kind() {}
 
 func (*Operation_Delete) isOperation_Kind() {}
@@ -1887,6 +1917,10 @@ func (*Operation_Add) isOperation_Kind() {}
 func (*Operation_Patch) isOperation_Kind() {}
 
 func (*Operation_Touch) isOperation_Kind() {}
+
+func (*Operation_Enqueue) isOperation_Kind() {}
+
+func (*Operation_Finish) isOperation_Kind() {}
 
 // Stores a value under a key, replacing any existing value and its TTL.
 type PutOperation struct {
@@ -2342,6 +2376,137 @@ func (x *TouchOperation) GetTtl() uint32 {
 	return 0
 }
 
+// Adds a job to a queue; see QueueService. Needs the permission to write the queue's keys.
+type EnqueueOperation struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The queue's name: 1 to 128 ASCII letters, digits, `.`, `_` and `-`.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// The job, as JSON text. Its limit is 4 KiB below that of a value.
+	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	// Seconds until the job is due, at most 366 days. Defaults to 0.
+	Delay uint32 `protobuf:"varint,3,opt,name=delay,proto3" json:"delay,omitempty"`
+	// The number of deliveries after which a failed job becomes a dead letter, from 1 to 1,000.
+	// Defaults to 10.
+	MaxDeliveries *uint32 `protobuf:"varint,4,opt,name=max_deliveries,json=maxDeliveries,proto3,oneof" json:"max_deliveries,omitempty"`
+	// Seconds until the job returns after its first failure, at most a day. Each further failure
+	// doubles the time, up to an hour or this value. Defaults to 5.
+	Backoff       *uint32 `protobuf:"varint,5,opt,name=backoff,proto3,oneof" json:"backoff,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EnqueueOperation) Reset() {
+	*x = EnqueueOperation{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EnqueueOperation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EnqueueOperation) ProtoMessage() {}
+
+func (x *EnqueueOperation) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EnqueueOperation.ProtoReflect.Descriptor instead.
+func (*EnqueueOperation) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *EnqueueOperation) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *EnqueueOperation) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *EnqueueOperation) GetDelay() uint32 {
+	if x != nil {
+		return x.Delay
+	}
+	return 0
+}
+
+func (x *EnqueueOperation) GetMaxDeliveries() uint32 {
+	if x != nil && x.MaxDeliveries != nil {
+		return *x.MaxDeliveries
+	}
+	return 0
+}
+
+func (x *EnqueueOperation) GetBackoff() uint32 {
+	if x != nil && x.Backoff != nil {
+		return *x.Backoff
+	}
+	return 0
+}
+
+// Removes a claimed job. If the claim has ended, the whole transaction fails with ABORTED and reason
+// CLAIM_LOST. Allowed only in `operations`, and only if `otherwise` writes nothing.
+type FinishOperation struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The claim that ClaimJobs returned.
+	Claim         string `protobuf:"bytes,1,opt,name=claim,proto3" json:"claim,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinishOperation) Reset() {
+	*x = FinishOperation{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinishOperation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinishOperation) ProtoMessage() {}
+
+func (x *FinishOperation) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinishOperation.ProtoReflect.Descriptor instead.
+func (*FinishOperation) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *FinishOperation) GetClaim() string {
+	if x != nil {
+		return x.Claim
+	}
+	return ""
+}
+
 // The outcome of a transaction.
 type TxnResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2357,7 +2522,7 @@ type TxnResponse struct {
 
 func (x *TxnResponse) Reset() {
 	*x = TxnResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[24]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2369,7 +2534,7 @@ func (x *TxnResponse) String() string {
 func (*TxnResponse) ProtoMessage() {}
 
 func (x *TxnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[24]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2382,7 +2547,7 @@ func (x *TxnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnResponse.ProtoReflect.Descriptor instead.
 func (*TxnResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{24}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TxnResponse) GetSucceeded() bool {
@@ -2419,6 +2584,8 @@ type OperationResult struct {
 	//	*OperationResult_Add
 	//	*OperationResult_Patch
 	//	*OperationResult_Touch
+	//	*OperationResult_Enqueue
+	//	*OperationResult_Finish
 	Kind          isOperationResult_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2426,7 +2593,7 @@ type OperationResult struct {
 
 func (x *OperationResult) Reset() {
 	*x = OperationResult{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[25]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2438,7 +2605,7 @@ func (x *OperationResult) String() string {
 func (*OperationResult) ProtoMessage() {}
 
 func (x *OperationResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[25]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2451,7 +2618,7 @@ func (x *OperationResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperationResult.ProtoReflect.Descriptor instead.
 func (*OperationResult) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *OperationResult) GetKind() isOperationResult_Kind {
@@ -2515,6 +2682,24 @@ func (x *OperationResult) GetTouch() *TouchResponse {
 	return nil
 }
 
+func (x *OperationResult) GetEnqueue() *EnqueueResult {
+	if x != nil {
+		if x, ok := x.Kind.(*OperationResult_Enqueue); ok {
+			return x.Enqueue
+		}
+	}
+	return nil
+}
+
+func (x *OperationResult) GetFinish() *FinishResult {
+	if x != nil {
+		if x, ok := x.Kind.(*OperationResult_Finish); ok {
+			return x.Finish
+		}
+	}
+	return nil
+}
+
 type isOperationResult_Kind interface {
 	isOperationResult_Kind()
 }
@@ -2549,6 +2734,16 @@ type OperationResult_Touch struct {
 	Touch *TouchResponse `protobuf:"bytes,6,opt,name=touch,proto3,oneof"`
 }
 
+type OperationResult_Enqueue struct {
+	// The result of an enqueue.
+	Enqueue *EnqueueResult `protobuf:"bytes,7,opt,name=enqueue,proto3,oneof"`
+}
+
+type OperationResult_Finish struct {
+	// The result of a finish.
+	Finish *FinishResult `protobuf:"bytes,8,opt,name=finish,proto3,oneof"`
+}
+
 func (*OperationResult_Put) isOperationResult_Kind() {}
 
 func (*OperationResult_Delete) isOperationResult_Kind() {}
@@ -2561,6 +2756,93 @@ func (*OperationResult_Patch) isOperationResult_Kind() {}
 
 func (*OperationResult_Touch) isOperationResult_Kind() {}
 
+func (*OperationResult_Enqueue) isOperationResult_Kind() {}
+
+func (*OperationResult_Finish) isOperationResult_Kind() {}
+
+// The result of an EnqueueOperation.
+type EnqueueResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The job's id.
+	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EnqueueResult) Reset() {
+	*x = EnqueueResult{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EnqueueResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EnqueueResult) ProtoMessage() {}
+
+func (x *EnqueueResult) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EnqueueResult.ProtoReflect.Descriptor instead.
+func (*EnqueueResult) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *EnqueueResult) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+// The result of a FinishOperation.
+type FinishResult struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinishResult) Reset() {
+	*x = FinishResult{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinishResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinishResult) ProtoMessage() {}
+
+func (x *FinishResult) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinishResult.ProtoReflect.Descriptor instead.
+func (*FinishResult) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{29}
+}
+
 // The result of a GetOperation.
 type GetResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2572,7 +2854,7 @@ type GetResult struct {
 
 func (x *GetResult) Reset() {
 	*x = GetResult{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[26]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2584,7 +2866,7 @@ func (x *GetResult) String() string {
 func (*GetResult) ProtoMessage() {}
 
 func (x *GetResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[26]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2597,7 +2879,7 @@ func (x *GetResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResult.ProtoReflect.Descriptor instead.
 func (*GetResult) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetResult) GetItem() *Item {
@@ -2620,7 +2902,7 @@ type AddResult struct {
 
 func (x *AddResult) Reset() {
 	*x = AddResult{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[27]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2632,7 +2914,7 @@ func (x *AddResult) String() string {
 func (*AddResult) ProtoMessage() {}
 
 func (x *AddResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[27]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2645,7 +2927,7 @@ func (x *AddResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddResult.ProtoReflect.Descriptor instead.
 func (*AddResult) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AddResult) GetSum() int64 {
@@ -2686,7 +2968,7 @@ type DeleteRangeRequest struct {
 
 func (x *DeleteRangeRequest) Reset() {
 	*x = DeleteRangeRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[28]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2698,7 +2980,7 @@ func (x *DeleteRangeRequest) String() string {
 func (*DeleteRangeRequest) ProtoMessage() {}
 
 func (x *DeleteRangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[28]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2711,7 +2993,7 @@ func (x *DeleteRangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRangeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRangeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{28}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DeleteRangeRequest) GetStartKey() string {
@@ -2760,7 +3042,7 @@ type DeleteRangeResponse struct {
 
 func (x *DeleteRangeResponse) Reset() {
 	*x = DeleteRangeResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[29]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2772,7 +3054,7 @@ func (x *DeleteRangeResponse) String() string {
 func (*DeleteRangeResponse) ProtoMessage() {}
 
 func (x *DeleteRangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[29]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2785,7 +3067,7 @@ func (x *DeleteRangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRangeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRangeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{29}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DeleteRangeResponse) GetDeleted() uint64 {
@@ -2819,7 +3101,7 @@ type Item struct {
 
 func (x *Item) Reset() {
 	*x = Item{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[30]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2831,7 +3113,7 @@ func (x *Item) String() string {
 func (*Item) ProtoMessage() {}
 
 func (x *Item) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[30]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2844,7 +3126,7 @@ func (x *Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Item.ProtoReflect.Descriptor instead.
 func (*Item) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{30}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Item) GetKey() string {
@@ -2955,7 +3237,7 @@ type RangeRequest struct {
 
 func (x *RangeRequest) Reset() {
 	*x = RangeRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[31]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2967,7 +3249,7 @@ func (x *RangeRequest) String() string {
 func (*RangeRequest) ProtoMessage() {}
 
 func (x *RangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[31]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2980,7 +3262,7 @@ func (x *RangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeRequest.ProtoReflect.Descriptor instead.
 func (*RangeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{31}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RangeRequest) GetStartKey() string {
@@ -3081,7 +3363,7 @@ type RangeResponse struct {
 
 func (x *RangeResponse) Reset() {
 	*x = RangeResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[32]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3093,7 +3375,7 @@ func (x *RangeResponse) String() string {
 func (*RangeResponse) ProtoMessage() {}
 
 func (x *RangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[32]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3106,7 +3388,7 @@ func (x *RangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeResponse.ProtoReflect.Descriptor instead.
 func (*RangeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{32}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RangeResponse) GetItems() []*Item {
@@ -3167,7 +3449,7 @@ type ScanRequest struct {
 
 func (x *ScanRequest) Reset() {
 	*x = ScanRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[33]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3179,7 +3461,7 @@ func (x *ScanRequest) String() string {
 func (*ScanRequest) ProtoMessage() {}
 
 func (x *ScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[33]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3192,7 +3474,7 @@ func (x *ScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
 func (*ScanRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{33}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ScanRequest) GetStartKey() string {
@@ -3282,7 +3564,7 @@ type ScanResponse struct {
 
 func (x *ScanResponse) Reset() {
 	*x = ScanResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[34]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3294,7 +3576,7 @@ func (x *ScanResponse) String() string {
 func (*ScanResponse) ProtoMessage() {}
 
 func (x *ScanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[34]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3307,7 +3589,7 @@ func (x *ScanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResponse.ProtoReflect.Descriptor instead.
 func (*ScanResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{34}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ScanResponse) GetKey() string {
@@ -3403,7 +3685,7 @@ type CountRequest struct {
 
 func (x *CountRequest) Reset() {
 	*x = CountRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[35]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3415,7 +3697,7 @@ func (x *CountRequest) String() string {
 func (*CountRequest) ProtoMessage() {}
 
 func (x *CountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[35]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3428,7 +3710,7 @@ func (x *CountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountRequest.ProtoReflect.Descriptor instead.
 func (*CountRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{35}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CountRequest) GetStartKey() string {
@@ -3486,7 +3768,7 @@ type CountResponse struct {
 
 func (x *CountResponse) Reset() {
 	*x = CountResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[36]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3498,7 +3780,7 @@ func (x *CountResponse) String() string {
 func (*CountResponse) ProtoMessage() {}
 
 func (x *CountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[36]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3511,7 +3793,7 @@ func (x *CountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountResponse.ProtoReflect.Descriptor instead.
 func (*CountResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{36}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *CountResponse) GetCount() uint64 {
@@ -3566,7 +3848,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[37]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3578,7 +3860,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[37]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3591,7 +3873,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{37}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *WatchRequest) GetKeys() []string {
@@ -3688,7 +3970,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[38]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3700,7 +3982,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[38]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3713,7 +3995,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{38}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *WatchResponse) GetReset_() bool {
@@ -3751,7 +4033,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[39]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3763,7 +4045,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[39]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3776,7 +4058,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{39}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Event) GetKind() EventKind {
@@ -3824,7 +4106,7 @@ type PollRequest struct {
 
 func (x *PollRequest) Reset() {
 	*x = PollRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[40]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3836,7 +4118,7 @@ func (x *PollRequest) String() string {
 func (*PollRequest) ProtoMessage() {}
 
 func (x *PollRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[40]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3849,7 +4131,7 @@ func (x *PollRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PollRequest.ProtoReflect.Descriptor instead.
 func (*PollRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{40}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PollRequest) GetKeys() []string {
@@ -3928,7 +4210,7 @@ type PollResponse struct {
 
 func (x *PollResponse) Reset() {
 	*x = PollResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[41]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3940,7 +4222,7 @@ func (x *PollResponse) String() string {
 func (*PollResponse) ProtoMessage() {}
 
 func (x *PollResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[41]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3953,7 +4235,7 @@ func (x *PollResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PollResponse.ProtoReflect.Descriptor instead.
 func (*PollResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{41}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PollResponse) GetEvents() []*Event {
@@ -3983,7 +4265,7 @@ type GrantLeaseRequest struct {
 
 func (x *GrantLeaseRequest) Reset() {
 	*x = GrantLeaseRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[42]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3995,7 +4277,7 @@ func (x *GrantLeaseRequest) String() string {
 func (*GrantLeaseRequest) ProtoMessage() {}
 
 func (x *GrantLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[42]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4008,7 +4290,7 @@ func (x *GrantLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantLeaseRequest.ProtoReflect.Descriptor instead.
 func (*GrantLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{42}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GrantLeaseRequest) GetTtl() uint32 {
@@ -4036,7 +4318,7 @@ type GrantLeaseResponse struct {
 
 func (x *GrantLeaseResponse) Reset() {
 	*x = GrantLeaseResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[43]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4048,7 +4330,7 @@ func (x *GrantLeaseResponse) String() string {
 func (*GrantLeaseResponse) ProtoMessage() {}
 
 func (x *GrantLeaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[43]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4061,7 +4343,7 @@ func (x *GrantLeaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantLeaseResponse.ProtoReflect.Descriptor instead.
 func (*GrantLeaseResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{43}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GrantLeaseResponse) GetId() uint64 {
@@ -4082,7 +4364,7 @@ type RenewLeasesRequest struct {
 
 func (x *RenewLeasesRequest) Reset() {
 	*x = RenewLeasesRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[44]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4094,7 +4376,7 @@ func (x *RenewLeasesRequest) String() string {
 func (*RenewLeasesRequest) ProtoMessage() {}
 
 func (x *RenewLeasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[44]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4107,7 +4389,7 @@ func (x *RenewLeasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLeasesRequest.ProtoReflect.Descriptor instead.
 func (*RenewLeasesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{44}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RenewLeasesRequest) GetIds() []uint64 {
@@ -4128,7 +4410,7 @@ type RenewLeasesResponse struct {
 
 func (x *RenewLeasesResponse) Reset() {
 	*x = RenewLeasesResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[45]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4140,7 +4422,7 @@ func (x *RenewLeasesResponse) String() string {
 func (*RenewLeasesResponse) ProtoMessage() {}
 
 func (x *RenewLeasesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[45]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4153,7 +4435,7 @@ func (x *RenewLeasesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLeasesResponse.ProtoReflect.Descriptor instead.
 func (*RenewLeasesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{45}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RenewLeasesResponse) GetEnded() []uint64 {
@@ -4174,7 +4456,7 @@ type RevokeLeaseRequest struct {
 
 func (x *RevokeLeaseRequest) Reset() {
 	*x = RevokeLeaseRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[46]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4186,7 +4468,7 @@ func (x *RevokeLeaseRequest) String() string {
 func (*RevokeLeaseRequest) ProtoMessage() {}
 
 func (x *RevokeLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[46]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4199,7 +4481,7 @@ func (x *RevokeLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeLeaseRequest.ProtoReflect.Descriptor instead.
 func (*RevokeLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{46}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RevokeLeaseRequest) GetId() uint64 {
@@ -4220,7 +4502,7 @@ type RevokeLeaseResponse struct {
 
 func (x *RevokeLeaseResponse) Reset() {
 	*x = RevokeLeaseResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[47]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4232,7 +4514,7 @@ func (x *RevokeLeaseResponse) String() string {
 func (*RevokeLeaseResponse) ProtoMessage() {}
 
 func (x *RevokeLeaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[47]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4245,7 +4527,7 @@ func (x *RevokeLeaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeLeaseResponse.ProtoReflect.Descriptor instead.
 func (*RevokeLeaseResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{47}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RevokeLeaseResponse) GetRevoked() bool {
@@ -4268,7 +4550,7 @@ type GetLeaseRequest struct {
 
 func (x *GetLeaseRequest) Reset() {
 	*x = GetLeaseRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[48]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4280,7 +4562,7 @@ func (x *GetLeaseRequest) String() string {
 func (*GetLeaseRequest) ProtoMessage() {}
 
 func (x *GetLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[48]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4293,7 +4575,7 @@ func (x *GetLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLeaseRequest.ProtoReflect.Descriptor instead.
 func (*GetLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{48}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *GetLeaseRequest) GetId() uint64 {
@@ -4329,7 +4611,7 @@ type GetLeaseResponse struct {
 
 func (x *GetLeaseResponse) Reset() {
 	*x = GetLeaseResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[49]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4341,7 +4623,7 @@ func (x *GetLeaseResponse) String() string {
 func (*GetLeaseResponse) ProtoMessage() {}
 
 func (x *GetLeaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[49]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4354,7 +4636,7 @@ func (x *GetLeaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLeaseResponse.ProtoReflect.Descriptor instead.
 func (*GetLeaseResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{49}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GetLeaseResponse) GetGrantedTtl() uint32 {
@@ -4405,7 +4687,7 @@ type ListLeasesRequest struct {
 
 func (x *ListLeasesRequest) Reset() {
 	*x = ListLeasesRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[50]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4417,7 +4699,7 @@ func (x *ListLeasesRequest) String() string {
 func (*ListLeasesRequest) ProtoMessage() {}
 
 func (x *ListLeasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[50]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4430,7 +4712,7 @@ func (x *ListLeasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLeasesRequest.ProtoReflect.Descriptor instead.
 func (*ListLeasesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{50}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListLeasesRequest) GetLimit() uint32 {
@@ -4460,7 +4742,7 @@ type ListLeasesResponse struct {
 
 func (x *ListLeasesResponse) Reset() {
 	*x = ListLeasesResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[51]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4472,7 +4754,7 @@ func (x *ListLeasesResponse) String() string {
 func (*ListLeasesResponse) ProtoMessage() {}
 
 func (x *ListLeasesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[51]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4485,7 +4767,7 @@ func (x *ListLeasesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLeasesResponse.ProtoReflect.Descriptor instead.
 func (*ListLeasesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{51}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListLeasesResponse) GetLeases() []*Lease {
@@ -4519,7 +4801,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[52]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4531,7 +4813,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[52]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4544,7 +4826,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{52}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Lease) GetId() uint64 {
@@ -4607,7 +4889,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[53]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4619,7 +4901,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[53]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4632,7 +4914,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{53}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SessionRequest) GetId() uint64 {
@@ -4925,7 +5207,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[54]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4937,7 +5219,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[54]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4950,7 +5232,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{54}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SessionResponse) GetId() uint64 {
@@ -5236,7 +5518,7 @@ type StatsRequest struct {
 
 func (x *StatsRequest) Reset() {
 	*x = StatsRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[55]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5248,7 +5530,7 @@ func (x *StatsRequest) String() string {
 func (*StatsRequest) ProtoMessage() {}
 
 func (x *StatsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[55]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5261,7 +5543,7 @@ func (x *StatsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsRequest.ProtoReflect.Descriptor instead.
 func (*StatsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{55}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{59}
 }
 
 // Key counts and sizes for the whole cluster, in total and per shard, and the responding node's own
@@ -5294,7 +5576,7 @@ type StatsResponse struct {
 
 func (x *StatsResponse) Reset() {
 	*x = StatsResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[56]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5306,7 +5588,7 @@ func (x *StatsResponse) String() string {
 func (*StatsResponse) ProtoMessage() {}
 
 func (x *StatsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[56]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5319,7 +5601,7 @@ func (x *StatsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsResponse.ProtoReflect.Descriptor instead.
 func (*StatsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{56}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *StatsResponse) GetKeys() float64 {
@@ -5409,7 +5691,7 @@ type ShardStats struct {
 
 func (x *ShardStats) Reset() {
 	*x = ShardStats{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[57]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5421,7 +5703,7 @@ func (x *ShardStats) String() string {
 func (*ShardStats) ProtoMessage() {}
 
 func (x *ShardStats) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[57]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5434,7 +5716,7 @@ func (x *ShardStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStats.ProtoReflect.Descriptor instead.
 func (*ShardStats) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{57}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ShardStats) GetShard() uint32 {
@@ -5495,7 +5777,7 @@ type GetRingRequest struct {
 
 func (x *GetRingRequest) Reset() {
 	*x = GetRingRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[58]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5507,7 +5789,7 @@ func (x *GetRingRequest) String() string {
 func (*GetRingRequest) ProtoMessage() {}
 
 func (x *GetRingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[58]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5520,7 +5802,7 @@ func (x *GetRingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRingRequest.ProtoReflect.Descriptor instead.
 func (*GetRingRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{58}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{62}
 }
 
 // The responding node's view of the shards and their leaders.
@@ -5548,7 +5830,7 @@ type GetRingResponse struct {
 
 func (x *GetRingResponse) Reset() {
 	*x = GetRingResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[59]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5560,7 +5842,7 @@ func (x *GetRingResponse) String() string {
 func (*GetRingResponse) ProtoMessage() {}
 
 func (x *GetRingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[59]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5573,7 +5855,7 @@ func (x *GetRingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRingResponse.ProtoReflect.Descriptor instead.
 func (*GetRingResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{59}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *GetRingResponse) GetEpoch() uint64 {
@@ -5632,7 +5914,7 @@ type KeyGroups struct {
 
 func (x *KeyGroups) Reset() {
 	*x = KeyGroups{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[60]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5644,7 +5926,7 @@ func (x *KeyGroups) String() string {
 func (*KeyGroups) ProtoMessage() {}
 
 func (x *KeyGroups) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[60]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5657,7 +5939,7 @@ func (x *KeyGroups) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyGroups.ProtoReflect.Descriptor instead.
 func (*KeyGroups) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{60}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *KeyGroups) GetDelimiter() string {
@@ -5689,7 +5971,7 @@ type RingNode struct {
 
 func (x *RingNode) Reset() {
 	*x = RingNode{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[61]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5701,7 +5983,7 @@ func (x *RingNode) String() string {
 func (*RingNode) ProtoMessage() {}
 
 func (x *RingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[61]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5714,7 +5996,7 @@ func (x *RingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingNode.ProtoReflect.Descriptor instead.
 func (*RingNode) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{61}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RingNode) GetId() string {
@@ -5753,7 +6035,7 @@ type RingShard struct {
 
 func (x *RingShard) Reset() {
 	*x = RingShard{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[62]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5765,7 +6047,7 @@ func (x *RingShard) String() string {
 func (*RingShard) ProtoMessage() {}
 
 func (x *RingShard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[62]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5778,7 +6060,7 @@ func (x *RingShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingShard.ProtoReflect.Descriptor instead.
 func (*RingShard) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{62}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RingShard) GetShard() uint32 {
@@ -5822,7 +6104,7 @@ type MembershipTest struct {
 
 func (x *MembershipTest) Reset() {
 	*x = MembershipTest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[63]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5834,7 +6116,7 @@ func (x *MembershipTest) String() string {
 func (*MembershipTest) ProtoMessage() {}
 
 func (x *MembershipTest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[63]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5847,7 +6129,7 @@ func (x *MembershipTest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipTest.ProtoReflect.Descriptor instead.
 func (*MembershipTest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{63}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *MembershipTest) GetPointer() string {
@@ -5982,7 +6264,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[64]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5994,7 +6276,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[64]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6007,7 +6289,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{64}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *QueryRequest) GetStartKey() string {
@@ -6156,7 +6438,7 @@ type QueryResponse struct {
 
 func (x *QueryResponse) Reset() {
 	*x = QueryResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[65]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6168,7 +6450,7 @@ func (x *QueryResponse) String() string {
 func (*QueryResponse) ProtoMessage() {}
 
 func (x *QueryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[65]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6181,7 +6463,7 @@ func (x *QueryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryResponse.ProtoReflect.Descriptor instead.
 func (*QueryResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{65}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *QueryResponse) GetItems() []*Item {
@@ -6248,7 +6530,7 @@ type QueryPlan struct {
 
 func (x *QueryPlan) Reset() {
 	*x = QueryPlan{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[66]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6260,7 +6542,7 @@ func (x *QueryPlan) String() string {
 func (*QueryPlan) ProtoMessage() {}
 
 func (x *QueryPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[66]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6273,7 +6555,7 @@ func (x *QueryPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryPlan.ProtoReflect.Descriptor instead.
 func (*QueryPlan) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{66}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *QueryPlan) GetIndexes() []string {
@@ -6361,7 +6643,7 @@ type CreateIndexRequest struct {
 
 func (x *CreateIndexRequest) Reset() {
 	*x = CreateIndexRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[67]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6373,7 +6655,7 @@ func (x *CreateIndexRequest) String() string {
 func (*CreateIndexRequest) ProtoMessage() {}
 
 func (x *CreateIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[67]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6386,7 +6668,7 @@ func (x *CreateIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateIndexRequest.ProtoReflect.Descriptor instead.
 func (*CreateIndexRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{67}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *CreateIndexRequest) GetName() string {
@@ -6446,7 +6728,7 @@ type CreateIndexResponse struct {
 
 func (x *CreateIndexResponse) Reset() {
 	*x = CreateIndexResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[68]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6458,7 +6740,7 @@ func (x *CreateIndexResponse) String() string {
 func (*CreateIndexResponse) ProtoMessage() {}
 
 func (x *CreateIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[68]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6471,7 +6753,7 @@ func (x *CreateIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateIndexResponse.ProtoReflect.Descriptor instead.
 func (*CreateIndexResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{68}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *CreateIndexResponse) GetIndex() *Index {
@@ -6538,7 +6820,7 @@ type Index struct {
 
 func (x *Index) Reset() {
 	*x = Index{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[69]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6550,7 +6832,7 @@ func (x *Index) String() string {
 func (*Index) ProtoMessage() {}
 
 func (x *Index) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[69]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6563,7 +6845,7 @@ func (x *Index) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Index.ProtoReflect.Descriptor instead.
 func (*Index) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{69}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Index) GetName() string {
@@ -6673,7 +6955,7 @@ type ListIndexesRequest struct {
 
 func (x *ListIndexesRequest) Reset() {
 	*x = ListIndexesRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[70]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6685,7 +6967,7 @@ func (x *ListIndexesRequest) String() string {
 func (*ListIndexesRequest) ProtoMessage() {}
 
 func (x *ListIndexesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[70]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6698,7 +6980,7 @@ func (x *ListIndexesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIndexesRequest.ProtoReflect.Descriptor instead.
 func (*ListIndexesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{70}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{74}
 }
 
 // The indexes.
@@ -6712,7 +6994,7 @@ type ListIndexesResponse struct {
 
 func (x *ListIndexesResponse) Reset() {
 	*x = ListIndexesResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[71]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6724,7 +7006,7 @@ func (x *ListIndexesResponse) String() string {
 func (*ListIndexesResponse) ProtoMessage() {}
 
 func (x *ListIndexesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[71]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6737,7 +7019,7 @@ func (x *ListIndexesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIndexesResponse.ProtoReflect.Descriptor instead.
 func (*ListIndexesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{71}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListIndexesResponse) GetIndexes() []*Index {
@@ -6758,7 +7040,7 @@ type DropIndexRequest struct {
 
 func (x *DropIndexRequest) Reset() {
 	*x = DropIndexRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[72]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6770,7 +7052,7 @@ func (x *DropIndexRequest) String() string {
 func (*DropIndexRequest) ProtoMessage() {}
 
 func (x *DropIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[72]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6783,7 +7065,7 @@ func (x *DropIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropIndexRequest.ProtoReflect.Descriptor instead.
 func (*DropIndexRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{72}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DropIndexRequest) GetName() string {
@@ -6804,7 +7086,7 @@ type DropIndexResponse struct {
 
 func (x *DropIndexResponse) Reset() {
 	*x = DropIndexResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[73]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6816,7 +7098,7 @@ func (x *DropIndexResponse) String() string {
 func (*DropIndexResponse) ProtoMessage() {}
 
 func (x *DropIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[73]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6829,7 +7111,7 @@ func (x *DropIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropIndexResponse.ProtoReflect.Descriptor instead.
 func (*DropIndexResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{73}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DropIndexResponse) GetDropped() bool {
@@ -6876,7 +7158,7 @@ type HistoryPolicy struct {
 
 func (x *HistoryPolicy) Reset() {
 	*x = HistoryPolicy{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[74]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6888,7 +7170,7 @@ func (x *HistoryPolicy) String() string {
 func (*HistoryPolicy) ProtoMessage() {}
 
 func (x *HistoryPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[74]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6901,7 +7183,7 @@ func (x *HistoryPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryPolicy.ProtoReflect.Descriptor instead.
 func (*HistoryPolicy) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{74}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *HistoryPolicy) GetPrefix() string {
@@ -7006,7 +7288,7 @@ type EnableHistoryRequest struct {
 
 func (x *EnableHistoryRequest) Reset() {
 	*x = EnableHistoryRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[75]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7018,7 +7300,7 @@ func (x *EnableHistoryRequest) String() string {
 func (*EnableHistoryRequest) ProtoMessage() {}
 
 func (x *EnableHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[75]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7031,7 +7313,7 @@ func (x *EnableHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnableHistoryRequest.ProtoReflect.Descriptor instead.
 func (*EnableHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{75}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *EnableHistoryRequest) GetPrefix() string {
@@ -7091,7 +7373,7 @@ type EnableHistoryResponse struct {
 
 func (x *EnableHistoryResponse) Reset() {
 	*x = EnableHistoryResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[76]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7103,7 +7385,7 @@ func (x *EnableHistoryResponse) String() string {
 func (*EnableHistoryResponse) ProtoMessage() {}
 
 func (x *EnableHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[76]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7116,7 +7398,7 @@ func (x *EnableHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnableHistoryResponse.ProtoReflect.Descriptor instead.
 func (*EnableHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{76}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *EnableHistoryResponse) GetPolicy() *HistoryPolicy {
@@ -7153,7 +7435,7 @@ type DisableHistoryRequest struct {
 
 func (x *DisableHistoryRequest) Reset() {
 	*x = DisableHistoryRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[77]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7165,7 +7447,7 @@ func (x *DisableHistoryRequest) String() string {
 func (*DisableHistoryRequest) ProtoMessage() {}
 
 func (x *DisableHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[77]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7178,7 +7460,7 @@ func (x *DisableHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableHistoryRequest.ProtoReflect.Descriptor instead.
 func (*DisableHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{77}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DisableHistoryRequest) GetPrefix() string {
@@ -7206,7 +7488,7 @@ type DisableHistoryResponse struct {
 
 func (x *DisableHistoryResponse) Reset() {
 	*x = DisableHistoryResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[78]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7218,7 +7500,7 @@ func (x *DisableHistoryResponse) String() string {
 func (*DisableHistoryResponse) ProtoMessage() {}
 
 func (x *DisableHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[78]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7231,7 +7513,7 @@ func (x *DisableHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableHistoryResponse.ProtoReflect.Descriptor instead.
 func (*DisableHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{78}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DisableHistoryResponse) GetDisabled() bool {
@@ -7250,7 +7532,7 @@ type ListHistoryPoliciesRequest struct {
 
 func (x *ListHistoryPoliciesRequest) Reset() {
 	*x = ListHistoryPoliciesRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[79]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7262,7 +7544,7 @@ func (x *ListHistoryPoliciesRequest) String() string {
 func (*ListHistoryPoliciesRequest) ProtoMessage() {}
 
 func (x *ListHistoryPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[79]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7275,7 +7557,7 @@ func (x *ListHistoryPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHistoryPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*ListHistoryPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{79}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{83}
 }
 
 // The history policies.
@@ -7289,7 +7571,7 @@ type ListHistoryPoliciesResponse struct {
 
 func (x *ListHistoryPoliciesResponse) Reset() {
 	*x = ListHistoryPoliciesResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[80]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7301,7 +7583,7 @@ func (x *ListHistoryPoliciesResponse) String() string {
 func (*ListHistoryPoliciesResponse) ProtoMessage() {}
 
 func (x *ListHistoryPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[80]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7314,7 +7596,7 @@ func (x *ListHistoryPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHistoryPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*ListHistoryPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{80}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ListHistoryPoliciesResponse) GetPolicies() []*HistoryPolicy {
@@ -7368,7 +7650,7 @@ type KeyVersion struct {
 
 func (x *KeyVersion) Reset() {
 	*x = KeyVersion{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[81]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7380,7 +7662,7 @@ func (x *KeyVersion) String() string {
 func (*KeyVersion) ProtoMessage() {}
 
 func (x *KeyVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[81]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7393,7 +7675,7 @@ func (x *KeyVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyVersion.ProtoReflect.Descriptor instead.
 func (*KeyVersion) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{81}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *KeyVersion) GetKey() string {
@@ -7553,7 +7835,7 @@ type ListVersionsRequest struct {
 
 func (x *ListVersionsRequest) Reset() {
 	*x = ListVersionsRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[82]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7565,7 +7847,7 @@ func (x *ListVersionsRequest) String() string {
 func (*ListVersionsRequest) ProtoMessage() {}
 
 func (x *ListVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[82]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7578,7 +7860,7 @@ func (x *ListVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVersionsRequest.ProtoReflect.Descriptor instead.
 func (*ListVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{82}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ListVersionsRequest) GetKey() string {
@@ -7643,7 +7925,7 @@ type ListVersionsResponse struct {
 
 func (x *ListVersionsResponse) Reset() {
 	*x = ListVersionsResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[83]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7655,7 +7937,7 @@ func (x *ListVersionsResponse) String() string {
 func (*ListVersionsResponse) ProtoMessage() {}
 
 func (x *ListVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[83]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7668,7 +7950,7 @@ func (x *ListVersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVersionsResponse.ProtoReflect.Descriptor instead.
 func (*ListVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{83}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ListVersionsResponse) GetVersions() []*KeyVersion {
@@ -7698,7 +7980,7 @@ type GetVersionRequest struct {
 
 func (x *GetVersionRequest) Reset() {
 	*x = GetVersionRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[84]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7710,7 +7992,7 @@ func (x *GetVersionRequest) String() string {
 func (*GetVersionRequest) ProtoMessage() {}
 
 func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[84]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7723,7 +8005,7 @@ func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionRequest.ProtoReflect.Descriptor instead.
 func (*GetVersionRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{84}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *GetVersionRequest) GetKey() string {
@@ -7751,7 +8033,7 @@ type GetVersionResponse struct {
 
 func (x *GetVersionResponse) Reset() {
 	*x = GetVersionResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[85]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7763,7 +8045,7 @@ func (x *GetVersionResponse) String() string {
 func (*GetVersionResponse) ProtoMessage() {}
 
 func (x *GetVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[85]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7776,7 +8058,7 @@ func (x *GetVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionResponse.ProtoReflect.Descriptor instead.
 func (*GetVersionResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{85}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *GetVersionResponse) GetVersion() *KeyVersion {
@@ -7811,7 +8093,7 @@ type ReadAtRequest struct {
 
 func (x *ReadAtRequest) Reset() {
 	*x = ReadAtRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[86]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7823,7 +8105,7 @@ func (x *ReadAtRequest) String() string {
 func (*ReadAtRequest) ProtoMessage() {}
 
 func (x *ReadAtRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[86]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7836,7 +8118,7 @@ func (x *ReadAtRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAtRequest.ProtoReflect.Descriptor instead.
 func (*ReadAtRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{86}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ReadAtRequest) GetKey() string {
@@ -7909,7 +8191,7 @@ type ReadAtResponse struct {
 
 func (x *ReadAtResponse) Reset() {
 	*x = ReadAtResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[87]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7921,7 +8203,7 @@ func (x *ReadAtResponse) String() string {
 func (*ReadAtResponse) ProtoMessage() {}
 
 func (x *ReadAtResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[87]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7934,7 +8216,7 @@ func (x *ReadAtResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAtResponse.ProtoReflect.Descriptor instead.
 func (*ReadAtResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{87}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ReadAtResponse) GetVersions() []*KeyVersion {
@@ -7973,7 +8255,7 @@ type CountVersionsRequest struct {
 
 func (x *CountVersionsRequest) Reset() {
 	*x = CountVersionsRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[88]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7985,7 +8267,7 @@ func (x *CountVersionsRequest) String() string {
 func (*CountVersionsRequest) ProtoMessage() {}
 
 func (x *CountVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[88]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7998,7 +8280,7 @@ func (x *CountVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountVersionsRequest.ProtoReflect.Descriptor instead.
 func (*CountVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{88}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *CountVersionsRequest) GetKey() string {
@@ -8058,7 +8340,7 @@ type CountVersionsResponse struct {
 
 func (x *CountVersionsResponse) Reset() {
 	*x = CountVersionsResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[89]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8070,7 +8352,7 @@ func (x *CountVersionsResponse) String() string {
 func (*CountVersionsResponse) ProtoMessage() {}
 
 func (x *CountVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[89]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8083,7 +8365,7 @@ func (x *CountVersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountVersionsResponse.ProtoReflect.Descriptor instead.
 func (*CountVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{89}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *CountVersionsResponse) GetVersions() uint32 {
@@ -8127,7 +8409,7 @@ type RollbackStep struct {
 
 func (x *RollbackStep) Reset() {
 	*x = RollbackStep{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[90]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8139,7 +8421,7 @@ func (x *RollbackStep) String() string {
 func (*RollbackStep) ProtoMessage() {}
 
 func (x *RollbackStep) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[90]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8152,7 +8434,7 @@ func (x *RollbackStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackStep.ProtoReflect.Descriptor instead.
 func (*RollbackStep) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{90}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *RollbackStep) GetKey() string {
@@ -8198,7 +8480,7 @@ type PlanRollbackRequest struct {
 
 func (x *PlanRollbackRequest) Reset() {
 	*x = PlanRollbackRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[91]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8210,7 +8492,7 @@ func (x *PlanRollbackRequest) String() string {
 func (*PlanRollbackRequest) ProtoMessage() {}
 
 func (x *PlanRollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[91]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8223,7 +8505,7 @@ func (x *PlanRollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRollbackRequest.ProtoReflect.Descriptor instead.
 func (*PlanRollbackRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{91}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *PlanRollbackRequest) GetPrefix() string {
@@ -8270,7 +8552,7 @@ type PlanRollbackResponse struct {
 
 func (x *PlanRollbackResponse) Reset() {
 	*x = PlanRollbackResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[92]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8282,7 +8564,7 @@ func (x *PlanRollbackResponse) String() string {
 func (*PlanRollbackResponse) ProtoMessage() {}
 
 func (x *PlanRollbackResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[92]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8295,7 +8577,7 @@ func (x *PlanRollbackResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRollbackResponse.ProtoReflect.Descriptor instead.
 func (*PlanRollbackResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{92}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *PlanRollbackResponse) GetSteps() []*RollbackStep {
@@ -8348,7 +8630,7 @@ type RollbackRequest struct {
 
 func (x *RollbackRequest) Reset() {
 	*x = RollbackRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[93]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8360,7 +8642,7 @@ func (x *RollbackRequest) String() string {
 func (*RollbackRequest) ProtoMessage() {}
 
 func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[93]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8373,7 +8655,7 @@ func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackRequest.ProtoReflect.Descriptor instead.
 func (*RollbackRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{93}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *RollbackRequest) GetSteps() []*RollbackStep {
@@ -8408,7 +8690,7 @@ type RollbackResponse struct {
 
 func (x *RollbackResponse) Reset() {
 	*x = RollbackResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[94]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8420,7 +8702,7 @@ func (x *RollbackResponse) String() string {
 func (*RollbackResponse) ProtoMessage() {}
 
 func (x *RollbackResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[94]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8433,7 +8715,7 @@ func (x *RollbackResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackResponse.ProtoReflect.Descriptor instead.
 func (*RollbackResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{94}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *RollbackResponse) GetVersions() []uint64 {
@@ -8459,7 +8741,7 @@ type PurgeHistoryRequest struct {
 
 func (x *PurgeHistoryRequest) Reset() {
 	*x = PurgeHistoryRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[95]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8471,7 +8753,7 @@ func (x *PurgeHistoryRequest) String() string {
 func (*PurgeHistoryRequest) ProtoMessage() {}
 
 func (x *PurgeHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[95]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8484,7 +8766,7 @@ func (x *PurgeHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeHistoryRequest.ProtoReflect.Descriptor instead.
 func (*PurgeHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{95}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *PurgeHistoryRequest) GetKey() string {
@@ -8521,7 +8803,7 @@ type PurgeHistoryResponse struct {
 
 func (x *PurgeHistoryResponse) Reset() {
 	*x = PurgeHistoryResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[96]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8533,7 +8815,7 @@ func (x *PurgeHistoryResponse) String() string {
 func (*PurgeHistoryResponse) ProtoMessage() {}
 
 func (x *PurgeHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[96]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8546,7 +8828,7 @@ func (x *PurgeHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeHistoryResponse.ProtoReflect.Descriptor instead.
 func (*PurgeHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{96}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *PurgeHistoryResponse) GetPurged() uint32 {
@@ -8601,7 +8883,7 @@ type AggregateRequest struct {
 
 func (x *AggregateRequest) Reset() {
 	*x = AggregateRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[97]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8613,7 +8895,7 @@ func (x *AggregateRequest) String() string {
 func (*AggregateRequest) ProtoMessage() {}
 
 func (x *AggregateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[97]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8626,7 +8908,7 @@ func (x *AggregateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AggregateRequest.ProtoReflect.Descriptor instead.
 func (*AggregateRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{97}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *AggregateRequest) GetStartKey() string {
@@ -8736,7 +9018,7 @@ type AggregateResponse struct {
 
 func (x *AggregateResponse) Reset() {
 	*x = AggregateResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[98]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8748,7 +9030,7 @@ func (x *AggregateResponse) String() string {
 func (*AggregateResponse) ProtoMessage() {}
 
 func (x *AggregateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[98]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8761,7 +9043,7 @@ func (x *AggregateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AggregateResponse.ProtoReflect.Descriptor instead.
 func (*AggregateResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{98}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *AggregateResponse) GetGroups() []*AggregateGroup {
@@ -8801,7 +9083,7 @@ type AggregateGroup struct {
 
 func (x *AggregateGroup) Reset() {
 	*x = AggregateGroup{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[99]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8813,7 +9095,7 @@ func (x *AggregateGroup) String() string {
 func (*AggregateGroup) ProtoMessage() {}
 
 func (x *AggregateGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[99]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8826,7 +9108,7 @@ func (x *AggregateGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AggregateGroup.ProtoReflect.Descriptor instead.
 func (*AggregateGroup) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{99}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *AggregateGroup) GetValue() string {
@@ -8875,7 +9157,7 @@ type FieldTotals struct {
 
 func (x *FieldTotals) Reset() {
 	*x = FieldTotals{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[100]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8887,7 +9169,7 @@ func (x *FieldTotals) String() string {
 func (*FieldTotals) ProtoMessage() {}
 
 func (x *FieldTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[100]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8900,7 +9182,7 @@ func (x *FieldTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldTotals.ProtoReflect.Descriptor instead.
 func (*FieldTotals) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{100}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *FieldTotals) GetPointer() string {
@@ -8967,7 +9249,7 @@ type GetUsageRequest struct {
 
 func (x *GetUsageRequest) Reset() {
 	*x = GetUsageRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[101]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8979,7 +9261,7 @@ func (x *GetUsageRequest) String() string {
 func (*GetUsageRequest) ProtoMessage() {}
 
 func (x *GetUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[101]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8992,7 +9274,7 @@ func (x *GetUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUsageRequest.ProtoReflect.Descriptor instead.
 func (*GetUsageRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{101}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *GetUsageRequest) GetPrefix() string {
@@ -9034,7 +9316,7 @@ type GetUsageResponse struct {
 
 func (x *GetUsageResponse) Reset() {
 	*x = GetUsageResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[102]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9046,7 +9328,7 @@ func (x *GetUsageResponse) String() string {
 func (*GetUsageResponse) ProtoMessage() {}
 
 func (x *GetUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[102]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9059,7 +9341,7 @@ func (x *GetUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUsageResponse.ProtoReflect.Descriptor instead.
 func (*GetUsageResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{102}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *GetUsageResponse) GetTotal() *FolderUsage {
@@ -9108,7 +9390,7 @@ type FolderUsage struct {
 
 func (x *FolderUsage) Reset() {
 	*x = FolderUsage{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[103]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9120,7 +9402,7 @@ func (x *FolderUsage) String() string {
 func (*FolderUsage) ProtoMessage() {}
 
 func (x *FolderUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[103]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9133,7 +9415,7 @@ func (x *FolderUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FolderUsage.ProtoReflect.Descriptor instead.
 func (*FolderUsage) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{103}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *FolderUsage) GetPrefix() string {
@@ -9177,7 +9459,7 @@ type GetActivityRequest struct {
 
 func (x *GetActivityRequest) Reset() {
 	*x = GetActivityRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[104]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9189,7 +9471,7 @@ func (x *GetActivityRequest) String() string {
 func (*GetActivityRequest) ProtoMessage() {}
 
 func (x *GetActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[104]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9202,7 +9484,7 @@ func (x *GetActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetActivityRequest.ProtoReflect.Descriptor instead.
 func (*GetActivityRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{104}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *GetActivityRequest) GetLimit() uint32 {
@@ -9237,7 +9519,7 @@ type GetActivityResponse struct {
 
 func (x *GetActivityResponse) Reset() {
 	*x = GetActivityResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[105]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9249,7 +9531,7 @@ func (x *GetActivityResponse) String() string {
 func (*GetActivityResponse) ProtoMessage() {}
 
 func (x *GetActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[105]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9262,7 +9544,7 @@ func (x *GetActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetActivityResponse.ProtoReflect.Descriptor instead.
 func (*GetActivityResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{105}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *GetActivityResponse) GetKeys() []*Activity {
@@ -9312,7 +9594,7 @@ type Activity struct {
 
 func (x *Activity) Reset() {
 	*x = Activity{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[106]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9324,7 +9606,7 @@ func (x *Activity) String() string {
 func (*Activity) ProtoMessage() {}
 
 func (x *Activity) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[106]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9337,7 +9619,7 @@ func (x *Activity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Activity.ProtoReflect.Descriptor instead.
 func (*Activity) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{106}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *Activity) GetName() string {
@@ -9398,7 +9680,7 @@ type SetQuotaRequest struct {
 
 func (x *SetQuotaRequest) Reset() {
 	*x = SetQuotaRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[107]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9410,7 +9692,7 @@ func (x *SetQuotaRequest) String() string {
 func (*SetQuotaRequest) ProtoMessage() {}
 
 func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[107]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9423,7 +9705,7 @@ func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuotaRequest.ProtoReflect.Descriptor instead.
 func (*SetQuotaRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{107}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *SetQuotaRequest) GetPrefix() string {
@@ -9476,7 +9758,7 @@ type SetQuotaResponse struct {
 
 func (x *SetQuotaResponse) Reset() {
 	*x = SetQuotaResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[108]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9488,7 +9770,7 @@ func (x *SetQuotaResponse) String() string {
 func (*SetQuotaResponse) ProtoMessage() {}
 
 func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[108]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9501,7 +9783,7 @@ func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuotaResponse.ProtoReflect.Descriptor instead.
 func (*SetQuotaResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{108}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *SetQuotaResponse) GetQuota() *Quota {
@@ -9549,7 +9831,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[109]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9561,7 +9843,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[109]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9574,7 +9856,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{109}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *Quota) GetPrefix() string {
@@ -9639,7 +9921,7 @@ type DeleteQuotaRequest struct {
 
 func (x *DeleteQuotaRequest) Reset() {
 	*x = DeleteQuotaRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[110]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9651,7 +9933,7 @@ func (x *DeleteQuotaRequest) String() string {
 func (*DeleteQuotaRequest) ProtoMessage() {}
 
 func (x *DeleteQuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[110]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9664,7 +9946,7 @@ func (x *DeleteQuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteQuotaRequest.ProtoReflect.Descriptor instead.
 func (*DeleteQuotaRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{110}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *DeleteQuotaRequest) GetPrefix() string {
@@ -9692,7 +9974,7 @@ type DeleteQuotaResponse struct {
 
 func (x *DeleteQuotaResponse) Reset() {
 	*x = DeleteQuotaResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[111]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9704,7 +9986,7 @@ func (x *DeleteQuotaResponse) String() string {
 func (*DeleteQuotaResponse) ProtoMessage() {}
 
 func (x *DeleteQuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[111]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9717,7 +9999,7 @@ func (x *DeleteQuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteQuotaResponse.ProtoReflect.Descriptor instead.
 func (*DeleteQuotaResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{111}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *DeleteQuotaResponse) GetDeleted() bool {
@@ -9736,7 +10018,7 @@ type ListQuotasRequest struct {
 
 func (x *ListQuotasRequest) Reset() {
 	*x = ListQuotasRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[112]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9748,7 +10030,7 @@ func (x *ListQuotasRequest) String() string {
 func (*ListQuotasRequest) ProtoMessage() {}
 
 func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[112]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9761,7 +10043,7 @@ func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasRequest.ProtoReflect.Descriptor instead.
 func (*ListQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{112}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{116}
 }
 
 // The quotas.
@@ -9775,7 +10057,7 @@ type ListQuotasResponse struct {
 
 func (x *ListQuotasResponse) Reset() {
 	*x = ListQuotasResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[113]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9787,7 +10069,7 @@ func (x *ListQuotasResponse) String() string {
 func (*ListQuotasResponse) ProtoMessage() {}
 
 func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[113]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9800,7 +10082,7 @@ func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasResponse.ProtoReflect.Descriptor instead.
 func (*ListQuotasResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{113}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *ListQuotasResponse) GetQuotas() []*Quota {
@@ -9825,7 +10107,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[114]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9837,7 +10119,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[114]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9850,7 +10132,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{114}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *ListTenantsRequest) GetPrefix() string {
@@ -9887,7 +10169,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[115]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9899,7 +10181,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[115]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9912,7 +10194,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{115}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *ListTenantsResponse) GetTenants() []*TenantUsage {
@@ -9952,7 +10234,7 @@ type TenantUsage struct {
 
 func (x *TenantUsage) Reset() {
 	*x = TenantUsage{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[116]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9964,7 +10246,7 @@ func (x *TenantUsage) String() string {
 func (*TenantUsage) ProtoMessage() {}
 
 func (x *TenantUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[116]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9977,7 +10259,7 @@ func (x *TenantUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantUsage.ProtoReflect.Descriptor instead.
 func (*TenantUsage) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{116}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *TenantUsage) GetPrefix() string {
@@ -10040,7 +10322,7 @@ type PipelineRequest struct {
 
 func (x *PipelineRequest) Reset() {
 	*x = PipelineRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[117]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10052,7 +10334,7 @@ func (x *PipelineRequest) String() string {
 func (*PipelineRequest) ProtoMessage() {}
 
 func (x *PipelineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[117]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10065,7 +10347,7 @@ func (x *PipelineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PipelineRequest.ProtoReflect.Descriptor instead.
 func (*PipelineRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{117}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *PipelineRequest) GetCalls() []*PipelinedCall {
@@ -10094,7 +10376,7 @@ type PipelinedCall struct {
 
 func (x *PipelinedCall) Reset() {
 	*x = PipelinedCall{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[118]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10106,7 +10388,7 @@ func (x *PipelinedCall) String() string {
 func (*PipelinedCall) ProtoMessage() {}
 
 func (x *PipelinedCall) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[118]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10119,7 +10401,7 @@ func (x *PipelinedCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PipelinedCall.ProtoReflect.Descriptor instead.
 func (*PipelinedCall) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{118}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *PipelinedCall) GetMethod() string {
@@ -10170,7 +10452,7 @@ type PipelineResponse struct {
 
 func (x *PipelineResponse) Reset() {
 	*x = PipelineResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[119]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10182,7 +10464,7 @@ func (x *PipelineResponse) String() string {
 func (*PipelineResponse) ProtoMessage() {}
 
 func (x *PipelineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[119]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10195,7 +10477,7 @@ func (x *PipelineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PipelineResponse.ProtoReflect.Descriptor instead.
 func (*PipelineResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{119}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *PipelineResponse) GetResults() []*PipelinedResult {
@@ -10231,7 +10513,7 @@ type PipelinedResult struct {
 
 func (x *PipelinedResult) Reset() {
 	*x = PipelinedResult{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[120]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10243,7 +10525,7 @@ func (x *PipelinedResult) String() string {
 func (*PipelinedResult) ProtoMessage() {}
 
 func (x *PipelinedResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[120]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10256,7 +10538,7 @@ func (x *PipelinedResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PipelinedResult.ProtoReflect.Descriptor instead.
 func (*PipelinedResult) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{120}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *PipelinedResult) GetIndex() uint32 {
@@ -10326,6 +10608,1513 @@ func (*PipelinedResult_Response) isPipelinedResult_Outcome() {}
 func (*PipelinedResult_Status) isPipelinedResult_Outcome() {}
 
 func (*PipelinedResult_Declined) isPipelinedResult_Outcome() {}
+
+// Requests due jobs.
+type ClaimJobsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The queue's name.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// The most jobs to return, from 1 to 100. Defaults to 1.
+	Limit *uint32 `protobuf:"varint,2,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
+	// Seconds until the claims expire unless they are renewed, from 1 to 43,200. Defaults to 30.
+	Ttl *uint32 `protobuf:"varint,3,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
+	// Seconds to wait for a job, from 1 up to the server's maximum deadline. Defaults to 30.
+	Wait          *uint32 `protobuf:"varint,4,opt,name=wait,proto3,oneof" json:"wait,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClaimJobsRequest) Reset() {
+	*x = ClaimJobsRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[125]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClaimJobsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClaimJobsRequest) ProtoMessage() {}
+
+func (x *ClaimJobsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[125]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClaimJobsRequest.ProtoReflect.Descriptor instead.
+func (*ClaimJobsRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{125}
+}
+
+func (x *ClaimJobsRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *ClaimJobsRequest) GetLimit() uint32 {
+	if x != nil && x.Limit != nil {
+		return *x.Limit
+	}
+	return 0
+}
+
+func (x *ClaimJobsRequest) GetTtl() uint32 {
+	if x != nil && x.Ttl != nil {
+		return *x.Ttl
+	}
+	return 0
+}
+
+func (x *ClaimJobsRequest) GetWait() uint32 {
+	if x != nil && x.Wait != nil {
+		return *x.Wait
+	}
+	return 0
+}
+
+// The claimed jobs.
+type ClaimJobsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The jobs, oldest first. Empty if none became due in time.
+	Jobs          []*Job `protobuf:"bytes,1,rep,name=jobs,proto3" json:"jobs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClaimJobsResponse) Reset() {
+	*x = ClaimJobsResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[126]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClaimJobsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClaimJobsResponse) ProtoMessage() {}
+
+func (x *ClaimJobsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[126]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClaimJobsResponse.ProtoReflect.Descriptor instead.
+func (*ClaimJobsResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{126}
+}
+
+func (x *ClaimJobsResponse) GetJobs() []*Job {
+	if x != nil {
+		return x.Jobs
+	}
+	return nil
+}
+
+// A claimed job.
+type Job struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Identifies the job in all of its deliveries, so it suits as an idempotency key for other systems.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The job, as JSON text.
+	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	// Identifies this delivery, in order to finish, renew or fail it.
+	Claim string `protobuf:"bytes,3,opt,name=claim,proto3" json:"claim,omitempty"`
+	// The number of this delivery, from 1.
+	Deliveries uint32 `protobuf:"varint,4,opt,name=deliveries,proto3" json:"deliveries,omitempty"`
+	// The number of the last delivery.
+	MaxDeliveries uint32 `protobuf:"varint,5,opt,name=max_deliveries,json=maxDeliveries,proto3" json:"max_deliveries,omitempty"`
+	// When the job was enqueued, in milliseconds since 1970. In REST: a JSON string.
+	TimeMs uint64 `protobuf:"varint,6,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	// The error of the last FailJob, if any.
+	LastError     string `protobuf:"bytes,7,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Job) Reset() {
+	*x = Job{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[127]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Job) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Job) ProtoMessage() {}
+
+func (x *Job) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[127]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Job.ProtoReflect.Descriptor instead.
+func (*Job) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{127}
+}
+
+func (x *Job) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Job) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *Job) GetClaim() string {
+	if x != nil {
+		return x.Claim
+	}
+	return ""
+}
+
+func (x *Job) GetDeliveries() uint32 {
+	if x != nil {
+		return x.Deliveries
+	}
+	return 0
+}
+
+func (x *Job) GetMaxDeliveries() uint32 {
+	if x != nil {
+		return x.MaxDeliveries
+	}
+	return 0
+}
+
+func (x *Job) GetTimeMs() uint64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+func (x *Job) GetLastError() string {
+	if x != nil {
+		return x.LastError
+	}
+	return ""
+}
+
+// Extends claims.
+type RenewClaimsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most 100 claims.
+	Claims []string `protobuf:"bytes,1,rep,name=claims,proto3" json:"claims,omitempty"`
+	// Seconds from now until the claims expire, from 1 to 43,200. Defaults to 30.
+	Ttl           *uint32 `protobuf:"varint,2,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewClaimsRequest) Reset() {
+	*x = RenewClaimsRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[128]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewClaimsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewClaimsRequest) ProtoMessage() {}
+
+func (x *RenewClaimsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[128]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewClaimsRequest.ProtoReflect.Descriptor instead.
+func (*RenewClaimsRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{128}
+}
+
+func (x *RenewClaimsRequest) GetClaims() []string {
+	if x != nil {
+		return x.Claims
+	}
+	return nil
+}
+
+func (x *RenewClaimsRequest) GetTtl() uint32 {
+	if x != nil && x.Ttl != nil {
+		return *x.Ttl
+	}
+	return 0
+}
+
+// The outcome of a RenewClaims.
+type RenewClaimsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The claims that have ended. All others were renewed.
+	Lost          []string `protobuf:"bytes,1,rep,name=lost,proto3" json:"lost,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewClaimsResponse) Reset() {
+	*x = RenewClaimsResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[129]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewClaimsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewClaimsResponse) ProtoMessage() {}
+
+func (x *RenewClaimsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[129]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewClaimsResponse.ProtoReflect.Descriptor instead.
+func (*RenewClaimsResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{129}
+}
+
+func (x *RenewClaimsResponse) GetLost() []string {
+	if x != nil {
+		return x.Lost
+	}
+	return nil
+}
+
+// Reports that a job has failed.
+type FailJobRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The claim that ClaimJobs returned.
+	Claim string `protobuf:"bytes,1,opt,name=claim,proto3" json:"claim,omitempty"`
+	// The cause, for the next worker and the operator. The job keeps the first 512 bytes.
+	Error string `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	// Makes the job a dead letter even if it has deliveries left. Defaults to false.
+	Permanent     bool `protobuf:"varint,3,opt,name=permanent,proto3" json:"permanent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FailJobRequest) Reset() {
+	*x = FailJobRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[130]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FailJobRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FailJobRequest) ProtoMessage() {}
+
+func (x *FailJobRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[130]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FailJobRequest.ProtoReflect.Descriptor instead.
+func (*FailJobRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{130}
+}
+
+func (x *FailJobRequest) GetClaim() string {
+	if x != nil {
+		return x.Claim
+	}
+	return ""
+}
+
+func (x *FailJobRequest) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *FailJobRequest) GetPermanent() bool {
+	if x != nil {
+		return x.Permanent
+	}
+	return false
+}
+
+// The outcome of a FailJob.
+type FailJobResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if the job has become a dead letter.
+	Dead          bool `protobuf:"varint,1,opt,name=dead,proto3" json:"dead,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FailJobResponse) Reset() {
+	*x = FailJobResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[131]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FailJobResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FailJobResponse) ProtoMessage() {}
+
+func (x *FailJobResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[131]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FailJobResponse.ProtoReflect.Descriptor instead.
+func (*FailJobResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{131}
+}
+
+func (x *FailJobResponse) GetDead() bool {
+	if x != nil {
+		return x.Dead
+	}
+	return false
+}
+
+// Selects the dead letters to enqueue again.
+type RetryDeadJobsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The queue's name.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// The ids of the jobs. If empty, all dead letters that exist at the first call.
+	Ids []string `protobuf:"bytes,2,rep,name=ids,proto3" json:"ids,omitempty"`
+	// The `next_page_token` of the previous response. Empty for the first page.
+	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RetryDeadJobsRequest) Reset() {
+	*x = RetryDeadJobsRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[132]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RetryDeadJobsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RetryDeadJobsRequest) ProtoMessage() {}
+
+func (x *RetryDeadJobsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[132]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RetryDeadJobsRequest.ProtoReflect.Descriptor instead.
+func (*RetryDeadJobsRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{132}
+}
+
+func (x *RetryDeadJobsRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *RetryDeadJobsRequest) GetIds() []string {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
+func (x *RetryDeadJobsRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// The outcome of a RetryDeadJobs.
+type RetryDeadJobsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of jobs that this call has enqueued.
+	Retried uint32 `protobuf:"varint,1,opt,name=retried,proto3" json:"retried,omitempty"`
+	// The token for the next page. Empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RetryDeadJobsResponse) Reset() {
+	*x = RetryDeadJobsResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[133]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RetryDeadJobsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RetryDeadJobsResponse) ProtoMessage() {}
+
+func (x *RetryDeadJobsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[133]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RetryDeadJobsResponse.ProtoReflect.Descriptor instead.
+func (*RetryDeadJobsResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{133}
+}
+
+func (x *RetryDeadJobsResponse) GetRetried() uint32 {
+	if x != nil {
+		return x.Retried
+	}
+	return 0
+}
+
+func (x *RetryDeadJobsResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// Selects the queues to count.
+type ListQueuesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of one queue, which is listed even if it is empty. If empty, all queues that have jobs
+	// or dead letters.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// The `next_page_token` of the previous response. Empty for the first page.
+	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListQueuesRequest) Reset() {
+	*x = ListQueuesRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[134]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListQueuesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListQueuesRequest) ProtoMessage() {}
+
+func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[134]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
+func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{134}
+}
+
+func (x *ListQueuesRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *ListQueuesRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// One page of queues.
+type ListQueuesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The queues.
+	Queues []*Queue `protobuf:"bytes,1,rep,name=queues,proto3" json:"queues,omitempty"`
+	// The token for the next page. Empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListQueuesResponse) Reset() {
+	*x = ListQueuesResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[135]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListQueuesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListQueuesResponse) ProtoMessage() {}
+
+func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[135]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
+func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{135}
+}
+
+func (x *ListQueuesResponse) GetQueues() []*Queue {
+	if x != nil {
+		return x.Queues
+	}
+	return nil
+}
+
+func (x *ListQueuesResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// The size of a queue. The counts are read one after the other, and each stops at 1,000,000.
+type Queue struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The queue's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The jobs that wait for a worker.
+	Due uint32 `protobuf:"varint,2,opt,name=due,proto3" json:"due,omitempty"`
+	// The jobs that workers have claimed.
+	Claimed uint32 `protobuf:"varint,3,opt,name=claimed,proto3" json:"claimed,omitempty"`
+	// The jobs that wait for their delay or backoff.
+	Delayed uint32 `protobuf:"varint,4,opt,name=delayed,proto3" json:"delayed,omitempty"`
+	// The dead letters.
+	Dead uint32 `protobuf:"varint,5,opt,name=dead,proto3" json:"dead,omitempty"`
+	// How long the oldest due job has been due, in seconds. 0 if there is none.
+	OldestDueSeconds float64 `protobuf:"fixed64,6,opt,name=oldest_due_seconds,json=oldestDueSeconds,proto3" json:"oldest_due_seconds,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *Queue) Reset() {
+	*x = Queue{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[136]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Queue) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Queue) ProtoMessage() {}
+
+func (x *Queue) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[136]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Queue.ProtoReflect.Descriptor instead.
+func (*Queue) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{136}
+}
+
+func (x *Queue) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Queue) GetDue() uint32 {
+	if x != nil {
+		return x.Due
+	}
+	return 0
+}
+
+func (x *Queue) GetClaimed() uint32 {
+	if x != nil {
+		return x.Claimed
+	}
+	return 0
+}
+
+func (x *Queue) GetDelayed() uint32 {
+	if x != nil {
+		return x.Delayed
+	}
+	return 0
+}
+
+func (x *Queue) GetDead() uint32 {
+	if x != nil {
+		return x.Dead
+	}
+	return 0
+}
+
+func (x *Queue) GetOldestDueSeconds() float64 {
+	if x != nil {
+		return x.OldestDueSeconds
+	}
+	return 0
+}
+
+// Defines a feed.
+type CreateFeedRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The feed's name: 1 to 128 ASCII letters, digits, `.`, `_` and `-`.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The prefix of the keys. Required; the empty prefix covers all keys.
+	Prefix *string `protobuf:"bytes,2,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// Seconds for which an unacknowledged change is kept, at least 1. Defaults to 7 days.
+	Keep *uint32 `protobuf:"varint,3,opt,name=keep,proto3,oneof" json:"keep,omitempty"`
+	// The most bytes of unacknowledged changes, at least 1 MiB. Defaults to 1 GiB.
+	MaxBytes *uint64 `protobuf:"varint,4,opt,name=max_bytes,json=maxBytes,proto3,oneof" json:"max_bytes,omitempty"`
+	// Delivers the current contents of the prefix first, and after each reset. Defaults to false.
+	State bool `protobuf:"varint,5,opt,name=state,proto3" json:"state,omitempty"`
+	// The user who may consume the feed, given the permission to read the prefix. If empty, only
+	// administrators may.
+	User          string `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateFeedRequest) Reset() {
+	*x = CreateFeedRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[137]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateFeedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateFeedRequest) ProtoMessage() {}
+
+func (x *CreateFeedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[137]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateFeedRequest.ProtoReflect.Descriptor instead.
+func (*CreateFeedRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{137}
+}
+
+func (x *CreateFeedRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CreateFeedRequest) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
+}
+
+func (x *CreateFeedRequest) GetKeep() uint32 {
+	if x != nil && x.Keep != nil {
+		return *x.Keep
+	}
+	return 0
+}
+
+func (x *CreateFeedRequest) GetMaxBytes() uint64 {
+	if x != nil && x.MaxBytes != nil {
+		return *x.MaxBytes
+	}
+	return 0
+}
+
+func (x *CreateFeedRequest) GetState() bool {
+	if x != nil {
+		return x.State
+	}
+	return false
+}
+
+func (x *CreateFeedRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+// The outcome of a CreateFeed.
+type CreateFeedResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// False if the feed already existed.
+	Created       bool `protobuf:"varint,1,opt,name=created,proto3" json:"created,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateFeedResponse) Reset() {
+	*x = CreateFeedResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[138]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateFeedResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateFeedResponse) ProtoMessage() {}
+
+func (x *CreateFeedResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[138]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateFeedResponse.ProtoReflect.Descriptor instead.
+func (*CreateFeedResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{138}
+}
+
+func (x *CreateFeedResponse) GetCreated() bool {
+	if x != nil {
+		return x.Created
+	}
+	return false
+}
+
+// Names the feed to delete.
+type DeleteFeedRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The feed's name.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteFeedRequest) Reset() {
+	*x = DeleteFeedRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[139]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteFeedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteFeedRequest) ProtoMessage() {}
+
+func (x *DeleteFeedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[139]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteFeedRequest.ProtoReflect.Descriptor instead.
+func (*DeleteFeedRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{139}
+}
+
+func (x *DeleteFeedRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// The outcome of a DeleteFeed.
+type DeleteFeedResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether the feed existed.
+	Deleted       bool `protobuf:"varint,1,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteFeedResponse) Reset() {
+	*x = DeleteFeedResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[140]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteFeedResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteFeedResponse) ProtoMessage() {}
+
+func (x *DeleteFeedResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[140]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteFeedResponse.ProtoReflect.Descriptor instead.
+func (*DeleteFeedResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{140}
+}
+
+func (x *DeleteFeedResponse) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
+}
+
+// Requests the feeds.
+type ListFeedsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListFeedsRequest) Reset() {
+	*x = ListFeedsRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[141]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListFeedsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListFeedsRequest) ProtoMessage() {}
+
+func (x *ListFeedsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[141]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListFeedsRequest.ProtoReflect.Descriptor instead.
+func (*ListFeedsRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{141}
+}
+
+// The feeds.
+type ListFeedsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The feeds, in name order.
+	Feeds         []*Feed `protobuf:"bytes,1,rep,name=feeds,proto3" json:"feeds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListFeedsResponse) Reset() {
+	*x = ListFeedsResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[142]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListFeedsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListFeedsResponse) ProtoMessage() {}
+
+func (x *ListFeedsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[142]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListFeedsResponse.ProtoReflect.Descriptor instead.
+func (*ListFeedsResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{142}
+}
+
+func (x *ListFeedsResponse) GetFeeds() []*Feed {
+	if x != nil {
+		return x.Feeds
+	}
+	return nil
+}
+
+// A feed and its lag.
+type Feed struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The feed's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The prefix of the keys. Absent if the user may not read them.
+	Prefix *string `protobuf:"bytes,2,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// Seconds for which an unacknowledged change is kept.
+	Keep uint32 `protobuf:"varint,3,opt,name=keep,proto3" json:"keep,omitempty"`
+	// The most bytes of unacknowledged changes. In REST: a JSON string.
+	MaxBytes uint64 `protobuf:"varint,4,opt,name=max_bytes,json=maxBytes,proto3" json:"max_bytes,omitempty"`
+	// True if the feed delivers the current contents after a reset.
+	State bool `protobuf:"varint,5,opt,name=state,proto3" json:"state,omitempty"`
+	// The user who may consume the feed, if any.
+	User string `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
+	// The age of the oldest unacknowledged change, in seconds. 0 if there is none.
+	LagSeconds float64 `protobuf:"fixed64,7,opt,name=lag_seconds,json=lagSeconds,proto3" json:"lag_seconds,omitempty"`
+	// The size of the unacknowledged changes. In REST: a JSON string.
+	LagBytes uint64 `protobuf:"varint,8,opt,name=lag_bytes,json=lagBytes,proto3" json:"lag_bytes,omitempty"`
+	// The lease of the current consumer. Absent if there is none. In REST: a JSON string.
+	Lease *uint64 `protobuf:"varint,9,opt,name=lease,proto3,oneof" json:"lease,omitempty"`
+	// Why the feed has dropped changes and stopped, until a consumer returns for its reset. Empty if
+	// the feed is running.
+	Stopped       string `protobuf:"bytes,10,opt,name=stopped,proto3" json:"stopped,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Feed) Reset() {
+	*x = Feed{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[143]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Feed) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Feed) ProtoMessage() {}
+
+func (x *Feed) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[143]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Feed.ProtoReflect.Descriptor instead.
+func (*Feed) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{143}
+}
+
+func (x *Feed) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Feed) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
+}
+
+func (x *Feed) GetKeep() uint32 {
+	if x != nil {
+		return x.Keep
+	}
+	return 0
+}
+
+func (x *Feed) GetMaxBytes() uint64 {
+	if x != nil {
+		return x.MaxBytes
+	}
+	return 0
+}
+
+func (x *Feed) GetState() bool {
+	if x != nil {
+		return x.State
+	}
+	return false
+}
+
+func (x *Feed) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *Feed) GetLagSeconds() float64 {
+	if x != nil {
+		return x.LagSeconds
+	}
+	return 0
+}
+
+func (x *Feed) GetLagBytes() uint64 {
+	if x != nil {
+		return x.LagBytes
+	}
+	return 0
+}
+
+func (x *Feed) GetLease() uint64 {
+	if x != nil && x.Lease != nil {
+		return *x.Lease
+	}
+	return 0
+}
+
+func (x *Feed) GetStopped() string {
+	if x != nil {
+		return x.Stopped
+	}
+	return ""
+}
+
+// Requests a feed's next batch.
+type ReadFeedRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The feed's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The consumer's lease, which holds the feed until it ends.
+	Lease uint64 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"`
+	// Seconds to wait for the feed and for a change, up to the server's maximum deadline. Defaults
+	// to 30.
+	Wait          *uint32 `protobuf:"varint,3,opt,name=wait,proto3,oneof" json:"wait,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadFeedRequest) Reset() {
+	*x = ReadFeedRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[144]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadFeedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadFeedRequest) ProtoMessage() {}
+
+func (x *ReadFeedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[144]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadFeedRequest.ProtoReflect.Descriptor instead.
+func (*ReadFeedRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{144}
+}
+
+func (x *ReadFeedRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ReadFeedRequest) GetLease() uint64 {
+	if x != nil {
+		return x.Lease
+	}
+	return 0
+}
+
+func (x *ReadFeedRequest) GetWait() uint32 {
+	if x != nil && x.Wait != nil {
+		return *x.Wait
+	}
+	return 0
+}
+
+// A batch of a feed.
+type ReadFeedResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// If true, changes were dropped, or this is the first batch of a feed with `state`. A consumer
+	// must discard its copy. The batch has no changes.
+	Reset_ bool `protobuf:"varint,1,opt,name=reset,proto3" json:"reset,omitempty"`
+	// The changes of whole transactions, in order for each key: about 1 MiB, or one larger batch.
+	Changes []*FeedChange `protobuf:"bytes,2,rep,name=changes,proto3" json:"changes,omitempty"`
+	// True if a copy is not yet a complete state of the prefix after this batch, because the feed is
+	// still delivering the contents, or the changes that were made meanwhile.
+	Partial bool `protobuf:"varint,3,opt,name=partial,proto3" json:"partial,omitempty"`
+	// Acknowledges the batch. Empty if the wait has ended without a batch.
+	Token string `protobuf:"bytes,4,opt,name=token,proto3" json:"token,omitempty"`
+	// True if the wait has ended while another lease holds the feed.
+	Busy          bool `protobuf:"varint,5,opt,name=busy,proto3" json:"busy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadFeedResponse) Reset() {
+	*x = ReadFeedResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[145]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadFeedResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadFeedResponse) ProtoMessage() {}
+
+func (x *ReadFeedResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[145]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadFeedResponse.ProtoReflect.Descriptor instead.
+func (*ReadFeedResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{145}
+}
+
+func (x *ReadFeedResponse) GetReset_() bool {
+	if x != nil {
+		return x.Reset_
+	}
+	return false
+}
+
+func (x *ReadFeedResponse) GetChanges() []*FeedChange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *ReadFeedResponse) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
+}
+
+func (x *ReadFeedResponse) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
+func (x *ReadFeedResponse) GetBusy() bool {
+	if x != nil {
+		return x.Busy
+	}
+	return false
+}
+
+// A change to one key.
+type FeedChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The kind of change.
+	Kind EventKind `protobuf:"varint,1,opt,name=kind,proto3,enum=kvstore.v1.EventKind" json:"kind,omitempty"`
+	// The key, its version and its new value, as in Event.
+	Item *Item `protobuf:"bytes,2,opt,name=item,proto3" json:"item,omitempty"`
+	// The commit time, in milliseconds since 1970, which is the same for all changes of a transaction.
+	// 0 for a key of the current contents. In REST: a JSON string.
+	TimeMs        uint64 `protobuf:"varint,3,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FeedChange) Reset() {
+	*x = FeedChange{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[146]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FeedChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FeedChange) ProtoMessage() {}
+
+func (x *FeedChange) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[146]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FeedChange.ProtoReflect.Descriptor instead.
+func (*FeedChange) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{146}
+}
+
+func (x *FeedChange) GetKind() EventKind {
+	if x != nil {
+		return x.Kind
+	}
+	return EventKind_EVENT_KIND_UNSPECIFIED
+}
+
+func (x *FeedChange) GetItem() *Item {
+	if x != nil {
+		return x.Item
+	}
+	return nil
+}
+
+func (x *FeedChange) GetTimeMs() uint64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+// Acknowledges a batch.
+type AcknowledgeFeedRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The feed's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The lease with which the batch was read.
+	Lease uint64 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"`
+	// The batch's token.
+	Token         string `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcknowledgeFeedRequest) Reset() {
+	*x = AcknowledgeFeedRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[147]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcknowledgeFeedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcknowledgeFeedRequest) ProtoMessage() {}
+
+func (x *AcknowledgeFeedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[147]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcknowledgeFeedRequest.ProtoReflect.Descriptor instead.
+func (*AcknowledgeFeedRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{147}
+}
+
+func (x *AcknowledgeFeedRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AcknowledgeFeedRequest) GetLease() uint64 {
+	if x != nil {
+		return x.Lease
+	}
+	return 0
+}
+
+func (x *AcknowledgeFeedRequest) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
+// The outcome of an AcknowledgeFeed.
+type AcknowledgeFeedResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcknowledgeFeedResponse) Reset() {
+	*x = AcknowledgeFeedResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[148]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcknowledgeFeedResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcknowledgeFeedResponse) ProtoMessage() {}
+
+func (x *AcknowledgeFeedResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[148]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcknowledgeFeedResponse.ProtoReflect.Descriptor instead.
+func (*AcknowledgeFeedResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{148}
+}
 
 var File_kvstore_v1_kv_proto protoreflect.FileDescriptor
 
@@ -10471,14 +12260,16 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\rless_or_equal\x18\x06 \x01(\tH\x00R\vlessOrEqual\x12\x1a\n" +
 	"\agreater\x18\a \x01(\tH\x00R\agreater\x12*\n" +
 	"\x10greater_or_equal\x18\b \x01(\tH\x00R\x0egreaterOrEqualB\x06\n" +
-	"\x04test\"\xbc\x02\n" +
+	"\x04test\"\xad\x03\n" +
 	"\tOperation\x12,\n" +
 	"\x03put\x18\x01 \x01(\v2\x18.kvstore.v1.PutOperationH\x00R\x03put\x125\n" +
 	"\x06delete\x18\x02 \x01(\v2\x1b.kvstore.v1.DeleteOperationH\x00R\x06delete\x12,\n" +
 	"\x03get\x18\x03 \x01(\v2\x18.kvstore.v1.GetOperationH\x00R\x03get\x12,\n" +
 	"\x03add\x18\x04 \x01(\v2\x18.kvstore.v1.AddOperationH\x00R\x03add\x122\n" +
 	"\x05patch\x18\x05 \x01(\v2\x1a.kvstore.v1.PatchOperationH\x00R\x05patch\x122\n" +
-	"\x05touch\x18\x06 \x01(\v2\x1a.kvstore.v1.TouchOperationH\x00R\x05touchB\x06\n" +
+	"\x05touch\x18\x06 \x01(\v2\x1a.kvstore.v1.TouchOperationH\x00R\x05touch\x128\n" +
+	"\aenqueue\x18\a \x01(\v2\x1c.kvstore.v1.EnqueueOperationH\x00R\aenqueue\x125\n" +
+	"\x06finish\x18\b \x01(\v2\x1b.kvstore.v1.FinishOperationH\x00R\x06finishB\x06\n" +
 	"\x04kind\"\xb6\x01\n" +
 	"\fPutOperation\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
@@ -10512,19 +12303,35 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x0eTouchOperation\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x15\n" +
 	"\x03ttl\x18\x02 \x01(\rH\x00R\x03ttl\x88\x01\x01B\x06\n" +
-	"\x04_ttl\"\x8f\x01\n" +
+	"\x04_ttl\"\xbe\x01\n" +
+	"\x10EnqueueOperation\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\x12\x14\n" +
+	"\x05delay\x18\x03 \x01(\rR\x05delay\x12*\n" +
+	"\x0emax_deliveries\x18\x04 \x01(\rH\x00R\rmaxDeliveries\x88\x01\x01\x12\x1d\n" +
+	"\abackoff\x18\x05 \x01(\rH\x01R\abackoff\x88\x01\x01B\x11\n" +
+	"\x0f_max_deliveriesB\n" +
+	"\n" +
+	"\b_backoff\"'\n" +
+	"\x0fFinishOperation\x12\x14\n" +
+	"\x05claim\x18\x01 \x01(\tR\x05claim\"\x8f\x01\n" +
 	"\vTxnResponse\x12\x1c\n" +
 	"\tsucceeded\x18\x01 \x01(\bR\tsucceeded\x12+\n" +
 	"\x11failed_conditions\x18\x02 \x03(\rR\x10failedConditions\x125\n" +
-	"\aresults\x18\x03 \x03(\v2\x1b.kvstore.v1.OperationResultR\aresults\"\xb8\x02\n" +
+	"\aresults\x18\x03 \x03(\v2\x1b.kvstore.v1.OperationResultR\aresults\"\xa3\x03\n" +
 	"\x0fOperationResult\x12+\n" +
 	"\x03put\x18\x01 \x01(\v2\x17.kvstore.v1.PutResponseH\x00R\x03put\x124\n" +
 	"\x06delete\x18\x02 \x01(\v2\x1a.kvstore.v1.DeleteResponseH\x00R\x06delete\x12)\n" +
 	"\x03get\x18\x03 \x01(\v2\x15.kvstore.v1.GetResultH\x00R\x03get\x12)\n" +
 	"\x03add\x18\x04 \x01(\v2\x15.kvstore.v1.AddResultH\x00R\x03add\x121\n" +
 	"\x05patch\x18\x05 \x01(\v2\x19.kvstore.v1.PatchResponseH\x00R\x05patch\x121\n" +
-	"\x05touch\x18\x06 \x01(\v2\x19.kvstore.v1.TouchResponseH\x00R\x05touchB\x06\n" +
-	"\x04kind\"1\n" +
+	"\x05touch\x18\x06 \x01(\v2\x19.kvstore.v1.TouchResponseH\x00R\x05touch\x125\n" +
+	"\aenqueue\x18\a \x01(\v2\x19.kvstore.v1.EnqueueResultH\x00R\aenqueue\x122\n" +
+	"\x06finish\x18\b \x01(\v2\x18.kvstore.v1.FinishResultH\x00R\x06finishB\x06\n" +
+	"\x04kind\"\x1f\n" +
+	"\rEnqueueResult\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\x0e\n" +
+	"\fFinishResult\"1\n" +
 	"\tGetResult\x12$\n" +
 	"\x04item\x18\x01 \x01(\v2\x10.kvstore.v1.ItemR\x04item\"7\n" +
 	"\tAddResult\x12\x10\n" +
@@ -11173,7 +12980,118 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\bresponse\x18\x02 \x01(\fH\x00R\bresponse\x12,\n" +
 	"\x06status\x18\x03 \x01(\v2\x12.google.rpc.StatusH\x00R\x06status\x12\x1c\n" +
 	"\bdeclined\x18\x04 \x01(\bH\x00R\bdeclinedB\t\n" +
-	"\aoutcome*\x90\x01\n" +
+	"\aoutcome\"\x8e\x01\n" +
+	"\x10ClaimJobsRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x19\n" +
+	"\x05limit\x18\x02 \x01(\rH\x00R\x05limit\x88\x01\x01\x12\x15\n" +
+	"\x03ttl\x18\x03 \x01(\rH\x01R\x03ttl\x88\x01\x01\x12\x17\n" +
+	"\x04wait\x18\x04 \x01(\rH\x02R\x04wait\x88\x01\x01B\b\n" +
+	"\x06_limitB\x06\n" +
+	"\x04_ttlB\a\n" +
+	"\x05_wait\"8\n" +
+	"\x11ClaimJobsResponse\x12#\n" +
+	"\x04jobs\x18\x01 \x03(\v2\x0f.kvstore.v1.JobR\x04jobs\"\xc0\x01\n" +
+	"\x03Job\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\x12\x14\n" +
+	"\x05claim\x18\x03 \x01(\tR\x05claim\x12\x1e\n" +
+	"\n" +
+	"deliveries\x18\x04 \x01(\rR\n" +
+	"deliveries\x12%\n" +
+	"\x0emax_deliveries\x18\x05 \x01(\rR\rmaxDeliveries\x12\x17\n" +
+	"\atime_ms\x18\x06 \x01(\x04R\x06timeMs\x12\x1d\n" +
+	"\n" +
+	"last_error\x18\a \x01(\tR\tlastError\"K\n" +
+	"\x12RenewClaimsRequest\x12\x16\n" +
+	"\x06claims\x18\x01 \x03(\tR\x06claims\x12\x15\n" +
+	"\x03ttl\x18\x02 \x01(\rH\x00R\x03ttl\x88\x01\x01B\x06\n" +
+	"\x04_ttl\")\n" +
+	"\x13RenewClaimsResponse\x12\x12\n" +
+	"\x04lost\x18\x01 \x03(\tR\x04lost\"Z\n" +
+	"\x0eFailJobRequest\x12\x14\n" +
+	"\x05claim\x18\x01 \x01(\tR\x05claim\x12\x14\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1c\n" +
+	"\tpermanent\x18\x03 \x01(\bR\tpermanent\"%\n" +
+	"\x0fFailJobResponse\x12\x12\n" +
+	"\x04dead\x18\x01 \x01(\bR\x04dead\"]\n" +
+	"\x14RetryDeadJobsRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x10\n" +
+	"\x03ids\x18\x02 \x03(\tR\x03ids\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x03 \x01(\tR\tpageToken\"Y\n" +
+	"\x15RetryDeadJobsResponse\x12\x18\n" +
+	"\aretried\x18\x01 \x01(\rR\aretried\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"H\n" +
+	"\x11ListQueuesRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x02 \x01(\tR\tpageToken\"g\n" +
+	"\x12ListQueuesResponse\x12)\n" +
+	"\x06queues\x18\x01 \x03(\v2\x11.kvstore.v1.QueueR\x06queues\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xa3\x01\n" +
+	"\x05Queue\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03due\x18\x02 \x01(\rR\x03due\x12\x18\n" +
+	"\aclaimed\x18\x03 \x01(\rR\aclaimed\x12\x18\n" +
+	"\adelayed\x18\x04 \x01(\rR\adelayed\x12\x12\n" +
+	"\x04dead\x18\x05 \x01(\rR\x04dead\x12,\n" +
+	"\x12oldest_due_seconds\x18\x06 \x01(\x01R\x10oldestDueSeconds\"\xcb\x01\n" +
+	"\x11CreateFeedRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
+	"\x06prefix\x18\x02 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x17\n" +
+	"\x04keep\x18\x03 \x01(\rH\x01R\x04keep\x88\x01\x01\x12 \n" +
+	"\tmax_bytes\x18\x04 \x01(\x04H\x02R\bmaxBytes\x88\x01\x01\x12\x14\n" +
+	"\x05state\x18\x05 \x01(\bR\x05state\x12\x12\n" +
+	"\x04user\x18\x06 \x01(\tR\x04userB\t\n" +
+	"\a_prefixB\a\n" +
+	"\x05_keepB\f\n" +
+	"\n" +
+	"_max_bytes\".\n" +
+	"\x12CreateFeedResponse\x12\x18\n" +
+	"\acreated\x18\x01 \x01(\bR\acreated\"'\n" +
+	"\x11DeleteFeedRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\".\n" +
+	"\x12DeleteFeedResponse\x12\x18\n" +
+	"\adeleted\x18\x01 \x01(\bR\adeleted\"\x12\n" +
+	"\x10ListFeedsRequest\";\n" +
+	"\x11ListFeedsResponse\x12&\n" +
+	"\x05feeds\x18\x01 \x03(\v2\x10.kvstore.v1.FeedR\x05feeds\"\x9a\x02\n" +
+	"\x04Feed\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
+	"\x06prefix\x18\x02 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x12\n" +
+	"\x04keep\x18\x03 \x01(\rR\x04keep\x12\x1b\n" +
+	"\tmax_bytes\x18\x04 \x01(\x04R\bmaxBytes\x12\x14\n" +
+	"\x05state\x18\x05 \x01(\bR\x05state\x12\x12\n" +
+	"\x04user\x18\x06 \x01(\tR\x04user\x12\x1f\n" +
+	"\vlag_seconds\x18\a \x01(\x01R\n" +
+	"lagSeconds\x12\x1b\n" +
+	"\tlag_bytes\x18\b \x01(\x04R\blagBytes\x12\x19\n" +
+	"\x05lease\x18\t \x01(\x04H\x01R\x05lease\x88\x01\x01\x12\x18\n" +
+	"\astopped\x18\n" +
+	" \x01(\tR\astoppedB\t\n" +
+	"\a_prefixB\b\n" +
+	"\x06_lease\"]\n" +
+	"\x0fReadFeedRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05lease\x18\x02 \x01(\x04R\x05lease\x12\x17\n" +
+	"\x04wait\x18\x03 \x01(\rH\x00R\x04wait\x88\x01\x01B\a\n" +
+	"\x05_wait\"\x9e\x01\n" +
+	"\x10ReadFeedResponse\x12\x14\n" +
+	"\x05reset\x18\x01 \x01(\bR\x05reset\x120\n" +
+	"\achanges\x18\x02 \x03(\v2\x16.kvstore.v1.FeedChangeR\achanges\x12\x18\n" +
+	"\apartial\x18\x03 \x01(\bR\apartial\x12\x14\n" +
+	"\x05token\x18\x04 \x01(\tR\x05token\x12\x12\n" +
+	"\x04busy\x18\x05 \x01(\bR\x04busy\"v\n" +
+	"\n" +
+	"FeedChange\x12)\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\x15.kvstore.v1.EventKindR\x04kind\x12$\n" +
+	"\x04item\x18\x02 \x01(\v2\x10.kvstore.v1.ItemR\x04item\x12\x17\n" +
+	"\atime_ms\x18\x03 \x01(\x04R\x06timeMs\"X\n" +
+	"\x16AcknowledgeFeedRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05lease\x18\x02 \x01(\x04R\x05lease\x12\x14\n" +
+	"\x05token\x18\x03 \x01(\tR\x05token\"\x19\n" +
+	"\x17AcknowledgeFeedResponse*\x90\x01\n" +
 	"\vConsistency\x12\x1b\n" +
 	"\x17CONSISTENCY_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18CONSISTENCY_LINEARIZABLE\x10\x01\x12\x15\n" +
@@ -11251,7 +13169,22 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\vDeleteQuota\x12\x1e.kvstore.v1.DeleteQuotaRequest\x1a\x1f.kvstore.v1.DeleteQuotaResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/api/v1/quotas/delete\x12c\n" +
 	"\n" +
 	"ListQuotas\x12\x1d.kvstore.v1.ListQuotasRequest\x1a\x1e.kvstore.v1.ListQuotasResponse\"\x16\x82\xd3\xe4\x93\x02\x10\x12\x0e/api/v1/quotas\x12n\n" +
-	"\vListTenants\x12\x1e.kvstore.v1.ListTenantsRequest\x1a\x1f.kvstore.v1.ListTenantsResponse\"\x1e\x82\xd3\xe4\x93\x02\x18\x12\x16/api/v1/quotas/tenantsBa\n" +
+	"\vListTenants\x12\x1e.kvstore.v1.ListTenantsRequest\x1a\x1f.kvstore.v1.ListTenantsResponse\"\x1e\x82\xd3\xe4\x93\x02\x18\x12\x16/api/v1/quotas/tenants2\xaa\x04\n" +
+	"\fQueueService\x12i\n" +
+	"\tClaimJobs\x12\x1c.kvstore.v1.ClaimJobsRequest\x1a\x1d.kvstore.v1.ClaimJobsResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/api/v1/queues/claim\x12o\n" +
+	"\vRenewClaims\x12\x1e.kvstore.v1.RenewClaimsRequest\x1a\x1f.kvstore.v1.RenewClaimsResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/api/v1/queues/renew\x12b\n" +
+	"\aFailJob\x12\x1a.kvstore.v1.FailJobRequest\x1a\x1b.kvstore.v1.FailJobResponse\"\x1e\x82\xd3\xe4\x93\x02\x18:\x01*\"\x13/api/v1/queues/fail\x12u\n" +
+	"\rRetryDeadJobs\x12 .kvstore.v1.RetryDeadJobsRequest\x1a!.kvstore.v1.RetryDeadJobsResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/api/v1/queues/retry\x12c\n" +
+	"\n" +
+	"ListQueues\x12\x1d.kvstore.v1.ListQueuesRequest\x1a\x1e.kvstore.v1.ListQueuesResponse\"\x16\x82\xd3\xe4\x93\x02\x10\x12\x0e/api/v1/queues2\xb3\x04\n" +
+	"\vFeedService\x12l\n" +
+	"\n" +
+	"CreateFeed\x12\x1d.kvstore.v1.CreateFeedRequest\x1a\x1e.kvstore.v1.CreateFeedResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/api/v1/feeds/create\x12l\n" +
+	"\n" +
+	"DeleteFeed\x12\x1d.kvstore.v1.DeleteFeedRequest\x1a\x1e.kvstore.v1.DeleteFeedResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/api/v1/feeds/delete\x12_\n" +
+	"\tListFeeds\x12\x1c.kvstore.v1.ListFeedsRequest\x1a\x1d.kvstore.v1.ListFeedsResponse\"\x15\x82\xd3\xe4\x93\x02\x0f\x12\r/api/v1/feeds\x12d\n" +
+	"\bReadFeed\x12\x1b.kvstore.v1.ReadFeedRequest\x1a\x1c.kvstore.v1.ReadFeedResponse\"\x1d\x82\xd3\xe4\x93\x02\x17:\x01*\"\x12/api/v1/feeds/read\x12\x80\x01\n" +
+	"\x0fAcknowledgeFeed\x12\".kvstore.v1.AcknowledgeFeedRequest\x1a#.kvstore.v1.AcknowledgeFeedResponse\"$\x82\xd3\xe4\x93\x02\x1e:\x01*\"\x19/api/v1/feeds/acknowledgeBa\n" +
 	"\x14io.github.kvstore.v1B\aKvProtoP\x01Z>github.com/kvstore/kvstore/clients/go/gen/kvstore/v1;kvstorev1b\x06proto3"
 
 var (
@@ -11267,7 +13200,7 @@ func file_kvstore_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kvstore_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 123)
+var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 151)
 var file_kvstore_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),                    // 0: kvstore.v1.Consistency
 	(EventKind)(0),                      // 1: kvstore.v1.EventKind
@@ -11296,112 +13229,140 @@ var file_kvstore_v1_kv_proto_goTypes = []any{
 	(*AddOperation)(nil),                // 24: kvstore.v1.AddOperation
 	(*PatchOperation)(nil),              // 25: kvstore.v1.PatchOperation
 	(*TouchOperation)(nil),              // 26: kvstore.v1.TouchOperation
-	(*TxnResponse)(nil),                 // 27: kvstore.v1.TxnResponse
-	(*OperationResult)(nil),             // 28: kvstore.v1.OperationResult
-	(*GetResult)(nil),                   // 29: kvstore.v1.GetResult
-	(*AddResult)(nil),                   // 30: kvstore.v1.AddResult
-	(*DeleteRangeRequest)(nil),          // 31: kvstore.v1.DeleteRangeRequest
-	(*DeleteRangeResponse)(nil),         // 32: kvstore.v1.DeleteRangeResponse
-	(*Item)(nil),                        // 33: kvstore.v1.Item
-	(*RangeRequest)(nil),                // 34: kvstore.v1.RangeRequest
-	(*RangeResponse)(nil),               // 35: kvstore.v1.RangeResponse
-	(*ScanRequest)(nil),                 // 36: kvstore.v1.ScanRequest
-	(*ScanResponse)(nil),                // 37: kvstore.v1.ScanResponse
-	(*CountRequest)(nil),                // 38: kvstore.v1.CountRequest
-	(*CountResponse)(nil),               // 39: kvstore.v1.CountResponse
-	(*WatchRequest)(nil),                // 40: kvstore.v1.WatchRequest
-	(*WatchResponse)(nil),               // 41: kvstore.v1.WatchResponse
-	(*Event)(nil),                       // 42: kvstore.v1.Event
-	(*PollRequest)(nil),                 // 43: kvstore.v1.PollRequest
-	(*PollResponse)(nil),                // 44: kvstore.v1.PollResponse
-	(*GrantLeaseRequest)(nil),           // 45: kvstore.v1.GrantLeaseRequest
-	(*GrantLeaseResponse)(nil),          // 46: kvstore.v1.GrantLeaseResponse
-	(*RenewLeasesRequest)(nil),          // 47: kvstore.v1.RenewLeasesRequest
-	(*RenewLeasesResponse)(nil),         // 48: kvstore.v1.RenewLeasesResponse
-	(*RevokeLeaseRequest)(nil),          // 49: kvstore.v1.RevokeLeaseRequest
-	(*RevokeLeaseResponse)(nil),         // 50: kvstore.v1.RevokeLeaseResponse
-	(*GetLeaseRequest)(nil),             // 51: kvstore.v1.GetLeaseRequest
-	(*GetLeaseResponse)(nil),            // 52: kvstore.v1.GetLeaseResponse
-	(*ListLeasesRequest)(nil),           // 53: kvstore.v1.ListLeasesRequest
-	(*ListLeasesResponse)(nil),          // 54: kvstore.v1.ListLeasesResponse
-	(*Lease)(nil),                       // 55: kvstore.v1.Lease
-	(*SessionRequest)(nil),              // 56: kvstore.v1.SessionRequest
-	(*SessionResponse)(nil),             // 57: kvstore.v1.SessionResponse
-	(*StatsRequest)(nil),                // 58: kvstore.v1.StatsRequest
-	(*StatsResponse)(nil),               // 59: kvstore.v1.StatsResponse
-	(*ShardStats)(nil),                  // 60: kvstore.v1.ShardStats
-	(*GetRingRequest)(nil),              // 61: kvstore.v1.GetRingRequest
-	(*GetRingResponse)(nil),             // 62: kvstore.v1.GetRingResponse
-	(*KeyGroups)(nil),                   // 63: kvstore.v1.KeyGroups
-	(*RingNode)(nil),                    // 64: kvstore.v1.RingNode
-	(*RingShard)(nil),                   // 65: kvstore.v1.RingShard
-	(*MembershipTest)(nil),              // 66: kvstore.v1.MembershipTest
-	(*QueryRequest)(nil),                // 67: kvstore.v1.QueryRequest
-	(*QueryResponse)(nil),               // 68: kvstore.v1.QueryResponse
-	(*QueryPlan)(nil),                   // 69: kvstore.v1.QueryPlan
-	(*CreateIndexRequest)(nil),          // 70: kvstore.v1.CreateIndexRequest
-	(*CreateIndexResponse)(nil),         // 71: kvstore.v1.CreateIndexResponse
-	(*Index)(nil),                       // 72: kvstore.v1.Index
-	(*ListIndexesRequest)(nil),          // 73: kvstore.v1.ListIndexesRequest
-	(*ListIndexesResponse)(nil),         // 74: kvstore.v1.ListIndexesResponse
-	(*DropIndexRequest)(nil),            // 75: kvstore.v1.DropIndexRequest
-	(*DropIndexResponse)(nil),           // 76: kvstore.v1.DropIndexResponse
-	(*HistoryPolicy)(nil),               // 77: kvstore.v1.HistoryPolicy
-	(*EnableHistoryRequest)(nil),        // 78: kvstore.v1.EnableHistoryRequest
-	(*EnableHistoryResponse)(nil),       // 79: kvstore.v1.EnableHistoryResponse
-	(*DisableHistoryRequest)(nil),       // 80: kvstore.v1.DisableHistoryRequest
-	(*DisableHistoryResponse)(nil),      // 81: kvstore.v1.DisableHistoryResponse
-	(*ListHistoryPoliciesRequest)(nil),  // 82: kvstore.v1.ListHistoryPoliciesRequest
-	(*ListHistoryPoliciesResponse)(nil), // 83: kvstore.v1.ListHistoryPoliciesResponse
-	(*KeyVersion)(nil),                  // 84: kvstore.v1.KeyVersion
-	(*ListVersionsRequest)(nil),         // 85: kvstore.v1.ListVersionsRequest
-	(*ListVersionsResponse)(nil),        // 86: kvstore.v1.ListVersionsResponse
-	(*GetVersionRequest)(nil),           // 87: kvstore.v1.GetVersionRequest
-	(*GetVersionResponse)(nil),          // 88: kvstore.v1.GetVersionResponse
-	(*ReadAtRequest)(nil),               // 89: kvstore.v1.ReadAtRequest
-	(*ReadAtResponse)(nil),              // 90: kvstore.v1.ReadAtResponse
-	(*CountVersionsRequest)(nil),        // 91: kvstore.v1.CountVersionsRequest
-	(*CountVersionsResponse)(nil),       // 92: kvstore.v1.CountVersionsResponse
-	(*RollbackStep)(nil),                // 93: kvstore.v1.RollbackStep
-	(*PlanRollbackRequest)(nil),         // 94: kvstore.v1.PlanRollbackRequest
-	(*PlanRollbackResponse)(nil),        // 95: kvstore.v1.PlanRollbackResponse
-	(*RollbackRequest)(nil),             // 96: kvstore.v1.RollbackRequest
-	(*RollbackResponse)(nil),            // 97: kvstore.v1.RollbackResponse
-	(*PurgeHistoryRequest)(nil),         // 98: kvstore.v1.PurgeHistoryRequest
-	(*PurgeHistoryResponse)(nil),        // 99: kvstore.v1.PurgeHistoryResponse
-	(*AggregateRequest)(nil),            // 100: kvstore.v1.AggregateRequest
-	(*AggregateResponse)(nil),           // 101: kvstore.v1.AggregateResponse
-	(*AggregateGroup)(nil),              // 102: kvstore.v1.AggregateGroup
-	(*FieldTotals)(nil),                 // 103: kvstore.v1.FieldTotals
-	(*GetUsageRequest)(nil),             // 104: kvstore.v1.GetUsageRequest
-	(*GetUsageResponse)(nil),            // 105: kvstore.v1.GetUsageResponse
-	(*FolderUsage)(nil),                 // 106: kvstore.v1.FolderUsage
-	(*GetActivityRequest)(nil),          // 107: kvstore.v1.GetActivityRequest
-	(*GetActivityResponse)(nil),         // 108: kvstore.v1.GetActivityResponse
-	(*Activity)(nil),                    // 109: kvstore.v1.Activity
-	(*SetQuotaRequest)(nil),             // 110: kvstore.v1.SetQuotaRequest
-	(*SetQuotaResponse)(nil),            // 111: kvstore.v1.SetQuotaResponse
-	(*Quota)(nil),                       // 112: kvstore.v1.Quota
-	(*DeleteQuotaRequest)(nil),          // 113: kvstore.v1.DeleteQuotaRequest
-	(*DeleteQuotaResponse)(nil),         // 114: kvstore.v1.DeleteQuotaResponse
-	(*ListQuotasRequest)(nil),           // 115: kvstore.v1.ListQuotasRequest
-	(*ListQuotasResponse)(nil),          // 116: kvstore.v1.ListQuotasResponse
-	(*ListTenantsRequest)(nil),          // 117: kvstore.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),         // 118: kvstore.v1.ListTenantsResponse
-	(*TenantUsage)(nil),                 // 119: kvstore.v1.TenantUsage
-	(*PipelineRequest)(nil),             // 120: kvstore.v1.PipelineRequest
-	(*PipelinedCall)(nil),               // 121: kvstore.v1.PipelinedCall
-	(*PipelineResponse)(nil),            // 122: kvstore.v1.PipelineResponse
-	(*PipelinedResult)(nil),             // 123: kvstore.v1.PipelinedResult
-	nil,                                 // 124: kvstore.v1.BatchPutRequest.EntriesEntry
-	nil,                                 // 125: kvstore.v1.StatsResponse.OperationsEntry
-	(*status.Status)(nil),               // 126: google.rpc.Status
+	(*EnqueueOperation)(nil),            // 27: kvstore.v1.EnqueueOperation
+	(*FinishOperation)(nil),             // 28: kvstore.v1.FinishOperation
+	(*TxnResponse)(nil),                 // 29: kvstore.v1.TxnResponse
+	(*OperationResult)(nil),             // 30: kvstore.v1.OperationResult
+	(*EnqueueResult)(nil),               // 31: kvstore.v1.EnqueueResult
+	(*FinishResult)(nil),                // 32: kvstore.v1.FinishResult
+	(*GetResult)(nil),                   // 33: kvstore.v1.GetResult
+	(*AddResult)(nil),                   // 34: kvstore.v1.AddResult
+	(*DeleteRangeRequest)(nil),          // 35: kvstore.v1.DeleteRangeRequest
+	(*DeleteRangeResponse)(nil),         // 36: kvstore.v1.DeleteRangeResponse
+	(*Item)(nil),                        // 37: kvstore.v1.Item
+	(*RangeRequest)(nil),                // 38: kvstore.v1.RangeRequest
+	(*RangeResponse)(nil),               // 39: kvstore.v1.RangeResponse
+	(*ScanRequest)(nil),                 // 40: kvstore.v1.ScanRequest
+	(*ScanResponse)(nil),                // 41: kvstore.v1.ScanResponse
+	(*CountRequest)(nil),                // 42: kvstore.v1.CountRequest
+	(*CountResponse)(nil),               // 43: kvstore.v1.CountResponse
+	(*WatchRequest)(nil),                // 44: kvstore.v1.WatchRequest
+	(*WatchResponse)(nil),               // 45: kvstore.v1.WatchResponse
+	(*Event)(nil),                       // 46: kvstore.v1.Event
+	(*PollRequest)(nil),                 // 47: kvstore.v1.PollRequest
+	(*PollResponse)(nil),                // 48: kvstore.v1.PollResponse
+	(*GrantLeaseRequest)(nil),           // 49: kvstore.v1.GrantLeaseRequest
+	(*GrantLeaseResponse)(nil),          // 50: kvstore.v1.GrantLeaseResponse
+	(*RenewLeasesRequest)(nil),          // 51: kvstore.v1.RenewLeasesRequest
+	(*RenewLeasesResponse)(nil),         // 52: kvstore.v1.RenewLeasesResponse
+	(*RevokeLeaseRequest)(nil),          // 53: kvstore.v1.RevokeLeaseRequest
+	(*RevokeLeaseResponse)(nil),         // 54: kvstore.v1.RevokeLeaseResponse
+	(*GetLeaseRequest)(nil),             // 55: kvstore.v1.GetLeaseRequest
+	(*GetLeaseResponse)(nil),            // 56: kvstore.v1.GetLeaseResponse
+	(*ListLeasesRequest)(nil),           // 57: kvstore.v1.ListLeasesRequest
+	(*ListLeasesResponse)(nil),          // 58: kvstore.v1.ListLeasesResponse
+	(*Lease)(nil),                       // 59: kvstore.v1.Lease
+	(*SessionRequest)(nil),              // 60: kvstore.v1.SessionRequest
+	(*SessionResponse)(nil),             // 61: kvstore.v1.SessionResponse
+	(*StatsRequest)(nil),                // 62: kvstore.v1.StatsRequest
+	(*StatsResponse)(nil),               // 63: kvstore.v1.StatsResponse
+	(*ShardStats)(nil),                  // 64: kvstore.v1.ShardStats
+	(*GetRingRequest)(nil),              // 65: kvstore.v1.GetRingRequest
+	(*GetRingResponse)(nil),             // 66: kvstore.v1.GetRingResponse
+	(*KeyGroups)(nil),                   // 67: kvstore.v1.KeyGroups
+	(*RingNode)(nil),                    // 68: kvstore.v1.RingNode
+	(*RingShard)(nil),                   // 69: kvstore.v1.RingShard
+	(*MembershipTest)(nil),              // 70: kvstore.v1.MembershipTest
+	(*QueryRequest)(nil),                // 71: kvstore.v1.QueryRequest
+	(*QueryResponse)(nil),               // 72: kvstore.v1.QueryResponse
+	(*QueryPlan)(nil),                   // 73: kvstore.v1.QueryPlan
+	(*CreateIndexRequest)(nil),          // 74: kvstore.v1.CreateIndexRequest
+	(*CreateIndexResponse)(nil),         // 75: kvstore.v1.CreateIndexResponse
+	(*Index)(nil),                       // 76: kvstore.v1.Index
+	(*ListIndexesRequest)(nil),          // 77: kvstore.v1.ListIndexesRequest
+	(*ListIndexesResponse)(nil),         // 78: kvstore.v1.ListIndexesResponse
+	(*DropIndexRequest)(nil),            // 79: kvstore.v1.DropIndexRequest
+	(*DropIndexResponse)(nil),           // 80: kvstore.v1.DropIndexResponse
+	(*HistoryPolicy)(nil),               // 81: kvstore.v1.HistoryPolicy
+	(*EnableHistoryRequest)(nil),        // 82: kvstore.v1.EnableHistoryRequest
+	(*EnableHistoryResponse)(nil),       // 83: kvstore.v1.EnableHistoryResponse
+	(*DisableHistoryRequest)(nil),       // 84: kvstore.v1.DisableHistoryRequest
+	(*DisableHistoryResponse)(nil),      // 85: kvstore.v1.DisableHistoryResponse
+	(*ListHistoryPoliciesRequest)(nil),  // 86: kvstore.v1.ListHistoryPoliciesRequest
+	(*ListHistoryPoliciesResponse)(nil), // 87: kvstore.v1.ListHistoryPoliciesResponse
+	(*KeyVersion)(nil),                  // 88: kvstore.v1.KeyVersion
+	(*ListVersionsRequest)(nil),         // 89: kvstore.v1.ListVersionsRequest
+	(*ListVersionsResponse)(nil),        // 90: kvstore.v1.ListVersionsResponse
+	(*GetVersionRequest)(nil),           // 91: kvstore.v1.GetVersionRequest
+	(*GetVersionResponse)(nil),          // 92: kvstore.v1.GetVersionResponse
+	(*ReadAtRequest)(nil),               // 93: kvstore.v1.ReadAtRequest
+	(*ReadAtResponse)(nil),              // 94: kvstore.v1.ReadAtResponse
+	(*CountVersionsRequest)(nil),        // 95: kvstore.v1.CountVersionsRequest
+	(*CountVersionsResponse)(nil),       // 96: kvstore.v1.CountVersionsResponse
+	(*RollbackStep)(nil),                // 97: kvstore.v1.RollbackStep
+	(*PlanRollbackRequest)(nil),         // 98: kvstore.v1.PlanRollbackRequest
+	(*PlanRollbackResponse)(nil),        // 99: kvstore.v1.PlanRollbackResponse
+	(*RollbackRequest)(nil),             // 100: kvstore.v1.RollbackRequest
+	(*RollbackResponse)(nil),            // 101: kvstore.v1.RollbackResponse
+	(*PurgeHistoryRequest)(nil),         // 102: kvstore.v1.PurgeHistoryRequest
+	(*PurgeHistoryResponse)(nil),        // 103: kvstore.v1.PurgeHistoryResponse
+	(*AggregateRequest)(nil),            // 104: kvstore.v1.AggregateRequest
+	(*AggregateResponse)(nil),           // 105: kvstore.v1.AggregateResponse
+	(*AggregateGroup)(nil),              // 106: kvstore.v1.AggregateGroup
+	(*FieldTotals)(nil),                 // 107: kvstore.v1.FieldTotals
+	(*GetUsageRequest)(nil),             // 108: kvstore.v1.GetUsageRequest
+	(*GetUsageResponse)(nil),            // 109: kvstore.v1.GetUsageResponse
+	(*FolderUsage)(nil),                 // 110: kvstore.v1.FolderUsage
+	(*GetActivityRequest)(nil),          // 111: kvstore.v1.GetActivityRequest
+	(*GetActivityResponse)(nil),         // 112: kvstore.v1.GetActivityResponse
+	(*Activity)(nil),                    // 113: kvstore.v1.Activity
+	(*SetQuotaRequest)(nil),             // 114: kvstore.v1.SetQuotaRequest
+	(*SetQuotaResponse)(nil),            // 115: kvstore.v1.SetQuotaResponse
+	(*Quota)(nil),                       // 116: kvstore.v1.Quota
+	(*DeleteQuotaRequest)(nil),          // 117: kvstore.v1.DeleteQuotaRequest
+	(*DeleteQuotaResponse)(nil),         // 118: kvstore.v1.DeleteQuotaResponse
+	(*ListQuotasRequest)(nil),           // 119: kvstore.v1.ListQuotasRequest
+	(*ListQuotasResponse)(nil),          // 120: kvstore.v1.ListQuotasResponse
+	(*ListTenantsRequest)(nil),          // 121: kvstore.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),         // 122: kvstore.v1.ListTenantsResponse
+	(*TenantUsage)(nil),                 // 123: kvstore.v1.TenantUsage
+	(*PipelineRequest)(nil),             // 124: kvstore.v1.PipelineRequest
+	(*PipelinedCall)(nil),               // 125: kvstore.v1.PipelinedCall
+	(*PipelineResponse)(nil),            // 126: kvstore.v1.PipelineResponse
+	(*PipelinedResult)(nil),             // 127: kvstore.v1.PipelinedResult
+	(*ClaimJobsRequest)(nil),            // 128: kvstore.v1.ClaimJobsRequest
+	(*ClaimJobsResponse)(nil),           // 129: kvstore.v1.ClaimJobsResponse
+	(*Job)(nil),                         // 130: kvstore.v1.Job
+	(*RenewClaimsRequest)(nil),          // 131: kvstore.v1.RenewClaimsRequest
+	(*RenewClaimsResponse)(nil),         // 132: kvstore.v1.RenewClaimsResponse
+	(*FailJobRequest)(nil),              // 133: kvstore.v1.FailJobRequest
+	(*FailJobResponse)(nil),             // 134: kvstore.v1.FailJobResponse
+	(*RetryDeadJobsRequest)(nil),        // 135: kvstore.v1.RetryDeadJobsRequest
+	(*RetryDeadJobsResponse)(nil),       // 136: kvstore.v1.RetryDeadJobsResponse
+	(*ListQueuesRequest)(nil),           // 137: kvstore.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),          // 138: kvstore.v1.ListQueuesResponse
+	(*Queue)(nil),                       // 139: kvstore.v1.Queue
+	(*CreateFeedRequest)(nil),           // 140: kvstore.v1.CreateFeedRequest
+	(*CreateFeedResponse)(nil),          // 141: kvstore.v1.CreateFeedResponse
+	(*DeleteFeedRequest)(nil),           // 142: kvstore.v1.DeleteFeedRequest
+	(*DeleteFeedResponse)(nil),          // 143: kvstore.v1.DeleteFeedResponse
+	(*ListFeedsRequest)(nil),            // 144: kvstore.v1.ListFeedsRequest
+	(*ListFeedsResponse)(nil),           // 145: kvstore.v1.ListFeedsResponse
+	(*Feed)(nil),                        // 146: kvstore.v1.Feed
+	(*ReadFeedRequest)(nil),             // 147: kvstore.v1.ReadFeedRequest
+	(*ReadFeedResponse)(nil),            // 148: kvstore.v1.ReadFeedResponse
+	(*FeedChange)(nil),                  // 149: kvstore.v1.FeedChange
+	(*AcknowledgeFeedRequest)(nil),      // 150: kvstore.v1.AcknowledgeFeedRequest
+	(*AcknowledgeFeedResponse)(nil),     // 151: kvstore.v1.AcknowledgeFeedResponse
+	nil,                                 // 152: kvstore.v1.BatchPutRequest.EntriesEntry
+	nil,                                 // 153: kvstore.v1.StatsResponse.OperationsEntry
+	(*status.Status)(nil),               // 154: google.rpc.Status
 }
 var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	0,   // 0: kvstore.v1.GetRequest.consistency:type_name -> kvstore.v1.Consistency
-	124, // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
+	152, // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
 	0,   // 2: kvstore.v1.BatchGetRequest.consistency:type_name -> kvstore.v1.Consistency
-	33,  // 3: kvstore.v1.BatchGetResponse.items:type_name -> kvstore.v1.Item
+	37,  // 3: kvstore.v1.BatchGetResponse.items:type_name -> kvstore.v1.Item
 	18,  // 4: kvstore.v1.TxnRequest.conditions:type_name -> kvstore.v1.Condition
 	20,  // 5: kvstore.v1.TxnRequest.operations:type_name -> kvstore.v1.Operation
 	20,  // 6: kvstore.v1.TxnRequest.otherwise:type_name -> kvstore.v1.Operation
@@ -11412,193 +13373,223 @@ var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	24,  // 11: kvstore.v1.Operation.add:type_name -> kvstore.v1.AddOperation
 	25,  // 12: kvstore.v1.Operation.patch:type_name -> kvstore.v1.PatchOperation
 	26,  // 13: kvstore.v1.Operation.touch:type_name -> kvstore.v1.TouchOperation
-	28,  // 14: kvstore.v1.TxnResponse.results:type_name -> kvstore.v1.OperationResult
-	4,   // 15: kvstore.v1.OperationResult.put:type_name -> kvstore.v1.PutResponse
-	8,   // 16: kvstore.v1.OperationResult.delete:type_name -> kvstore.v1.DeleteResponse
-	29,  // 17: kvstore.v1.OperationResult.get:type_name -> kvstore.v1.GetResult
-	30,  // 18: kvstore.v1.OperationResult.add:type_name -> kvstore.v1.AddResult
-	12,  // 19: kvstore.v1.OperationResult.patch:type_name -> kvstore.v1.PatchResponse
-	10,  // 20: kvstore.v1.OperationResult.touch:type_name -> kvstore.v1.TouchResponse
-	33,  // 21: kvstore.v1.GetResult.item:type_name -> kvstore.v1.Item
-	0,   // 22: kvstore.v1.RangeRequest.consistency:type_name -> kvstore.v1.Consistency
-	19,  // 23: kvstore.v1.RangeRequest.filter:type_name -> kvstore.v1.FieldTest
-	33,  // 24: kvstore.v1.RangeResponse.items:type_name -> kvstore.v1.Item
-	0,   // 25: kvstore.v1.ScanRequest.consistency:type_name -> kvstore.v1.Consistency
-	19,  // 26: kvstore.v1.ScanRequest.filter:type_name -> kvstore.v1.FieldTest
-	19,  // 27: kvstore.v1.CountRequest.filter:type_name -> kvstore.v1.FieldTest
-	0,   // 28: kvstore.v1.CountRequest.consistency:type_name -> kvstore.v1.Consistency
-	19,  // 29: kvstore.v1.WatchRequest.filter:type_name -> kvstore.v1.FieldTest
-	42,  // 30: kvstore.v1.WatchResponse.events:type_name -> kvstore.v1.Event
-	1,   // 31: kvstore.v1.Event.kind:type_name -> kvstore.v1.EventKind
-	33,  // 32: kvstore.v1.Event.item:type_name -> kvstore.v1.Item
-	19,  // 33: kvstore.v1.PollRequest.filter:type_name -> kvstore.v1.FieldTest
-	42,  // 34: kvstore.v1.PollResponse.events:type_name -> kvstore.v1.Event
-	55,  // 35: kvstore.v1.ListLeasesResponse.leases:type_name -> kvstore.v1.Lease
-	5,   // 36: kvstore.v1.SessionRequest.get:type_name -> kvstore.v1.GetRequest
-	3,   // 37: kvstore.v1.SessionRequest.put:type_name -> kvstore.v1.PutRequest
-	7,   // 38: kvstore.v1.SessionRequest.delete:type_name -> kvstore.v1.DeleteRequest
-	13,  // 39: kvstore.v1.SessionRequest.batch_put:type_name -> kvstore.v1.BatchPutRequest
-	15,  // 40: kvstore.v1.SessionRequest.batch_get:type_name -> kvstore.v1.BatchGetRequest
-	34,  // 41: kvstore.v1.SessionRequest.range:type_name -> kvstore.v1.RangeRequest
-	17,  // 42: kvstore.v1.SessionRequest.txn:type_name -> kvstore.v1.TxnRequest
-	11,  // 43: kvstore.v1.SessionRequest.patch:type_name -> kvstore.v1.PatchRequest
-	9,   // 44: kvstore.v1.SessionRequest.touch:type_name -> kvstore.v1.TouchRequest
-	38,  // 45: kvstore.v1.SessionRequest.count:type_name -> kvstore.v1.CountRequest
-	45,  // 46: kvstore.v1.SessionRequest.grant_lease:type_name -> kvstore.v1.GrantLeaseRequest
-	47,  // 47: kvstore.v1.SessionRequest.renew_leases:type_name -> kvstore.v1.RenewLeasesRequest
-	49,  // 48: kvstore.v1.SessionRequest.revoke_lease:type_name -> kvstore.v1.RevokeLeaseRequest
-	51,  // 49: kvstore.v1.SessionRequest.get_lease:type_name -> kvstore.v1.GetLeaseRequest
-	53,  // 50: kvstore.v1.SessionRequest.list_leases:type_name -> kvstore.v1.ListLeasesRequest
-	6,   // 51: kvstore.v1.SessionResponse.get:type_name -> kvstore.v1.GetResponse
-	4,   // 52: kvstore.v1.SessionResponse.put:type_name -> kvstore.v1.PutResponse
-	8,   // 53: kvstore.v1.SessionResponse.delete:type_name -> kvstore.v1.DeleteResponse
-	14,  // 54: kvstore.v1.SessionResponse.batch_put:type_name -> kvstore.v1.BatchPutResponse
-	16,  // 55: kvstore.v1.SessionResponse.batch_get:type_name -> kvstore.v1.BatchGetResponse
-	35,  // 56: kvstore.v1.SessionResponse.range:type_name -> kvstore.v1.RangeResponse
-	126, // 57: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
-	27,  // 58: kvstore.v1.SessionResponse.txn:type_name -> kvstore.v1.TxnResponse
-	12,  // 59: kvstore.v1.SessionResponse.patch:type_name -> kvstore.v1.PatchResponse
-	10,  // 60: kvstore.v1.SessionResponse.touch:type_name -> kvstore.v1.TouchResponse
-	39,  // 61: kvstore.v1.SessionResponse.count:type_name -> kvstore.v1.CountResponse
-	46,  // 62: kvstore.v1.SessionResponse.grant_lease:type_name -> kvstore.v1.GrantLeaseResponse
-	48,  // 63: kvstore.v1.SessionResponse.renew_leases:type_name -> kvstore.v1.RenewLeasesResponse
-	50,  // 64: kvstore.v1.SessionResponse.revoke_lease:type_name -> kvstore.v1.RevokeLeaseResponse
-	52,  // 65: kvstore.v1.SessionResponse.get_lease:type_name -> kvstore.v1.GetLeaseResponse
-	54,  // 66: kvstore.v1.SessionResponse.list_leases:type_name -> kvstore.v1.ListLeasesResponse
-	125, // 67: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
-	60,  // 68: kvstore.v1.StatsResponse.shards:type_name -> kvstore.v1.ShardStats
-	64,  // 69: kvstore.v1.GetRingResponse.nodes:type_name -> kvstore.v1.RingNode
-	65,  // 70: kvstore.v1.GetRingResponse.placements:type_name -> kvstore.v1.RingShard
-	63,  // 71: kvstore.v1.GetRingResponse.key_groups:type_name -> kvstore.v1.KeyGroups
-	19,  // 72: kvstore.v1.QueryRequest.filter:type_name -> kvstore.v1.FieldTest
-	66,  // 73: kvstore.v1.QueryRequest.membership:type_name -> kvstore.v1.MembershipTest
-	0,   // 74: kvstore.v1.QueryRequest.consistency:type_name -> kvstore.v1.Consistency
-	33,  // 75: kvstore.v1.QueryResponse.items:type_name -> kvstore.v1.Item
-	69,  // 76: kvstore.v1.QueryResponse.plan:type_name -> kvstore.v1.QueryPlan
-	72,  // 77: kvstore.v1.CreateIndexResponse.index:type_name -> kvstore.v1.Index
-	72,  // 78: kvstore.v1.ListIndexesResponse.indexes:type_name -> kvstore.v1.Index
-	77,  // 79: kvstore.v1.EnableHistoryResponse.policy:type_name -> kvstore.v1.HistoryPolicy
-	77,  // 80: kvstore.v1.ListHistoryPoliciesResponse.policies:type_name -> kvstore.v1.HistoryPolicy
-	2,   // 81: kvstore.v1.KeyVersion.operation:type_name -> kvstore.v1.HistoryOperation
-	84,  // 82: kvstore.v1.ListVersionsResponse.versions:type_name -> kvstore.v1.KeyVersion
-	84,  // 83: kvstore.v1.GetVersionResponse.version:type_name -> kvstore.v1.KeyVersion
-	84,  // 84: kvstore.v1.ReadAtResponse.versions:type_name -> kvstore.v1.KeyVersion
-	93,  // 85: kvstore.v1.PlanRollbackResponse.steps:type_name -> kvstore.v1.RollbackStep
-	93,  // 86: kvstore.v1.RollbackRequest.steps:type_name -> kvstore.v1.RollbackStep
-	19,  // 87: kvstore.v1.AggregateRequest.filter:type_name -> kvstore.v1.FieldTest
-	66,  // 88: kvstore.v1.AggregateRequest.membership:type_name -> kvstore.v1.MembershipTest
-	0,   // 89: kvstore.v1.AggregateRequest.consistency:type_name -> kvstore.v1.Consistency
-	102, // 90: kvstore.v1.AggregateResponse.groups:type_name -> kvstore.v1.AggregateGroup
-	69,  // 91: kvstore.v1.AggregateResponse.plan:type_name -> kvstore.v1.QueryPlan
-	103, // 92: kvstore.v1.AggregateGroup.fields:type_name -> kvstore.v1.FieldTotals
-	106, // 93: kvstore.v1.GetUsageResponse.total:type_name -> kvstore.v1.FolderUsage
-	106, // 94: kvstore.v1.GetUsageResponse.folders:type_name -> kvstore.v1.FolderUsage
-	106, // 95: kvstore.v1.GetUsageResponse.direct:type_name -> kvstore.v1.FolderUsage
-	106, // 96: kvstore.v1.GetUsageResponse.other:type_name -> kvstore.v1.FolderUsage
-	109, // 97: kvstore.v1.GetActivityResponse.keys:type_name -> kvstore.v1.Activity
-	109, // 98: kvstore.v1.GetActivityResponse.users:type_name -> kvstore.v1.Activity
-	112, // 99: kvstore.v1.SetQuotaResponse.quota:type_name -> kvstore.v1.Quota
-	112, // 100: kvstore.v1.ListQuotasResponse.quotas:type_name -> kvstore.v1.Quota
-	119, // 101: kvstore.v1.ListTenantsResponse.tenants:type_name -> kvstore.v1.TenantUsage
-	112, // 102: kvstore.v1.TenantUsage.quota:type_name -> kvstore.v1.Quota
-	121, // 103: kvstore.v1.PipelineRequest.calls:type_name -> kvstore.v1.PipelinedCall
-	123, // 104: kvstore.v1.PipelineResponse.results:type_name -> kvstore.v1.PipelinedResult
-	126, // 105: kvstore.v1.PipelinedResult.status:type_name -> google.rpc.Status
-	3,   // 106: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
-	5,   // 107: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
-	7,   // 108: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
-	9,   // 109: kvstore.v1.KvService.Touch:input_type -> kvstore.v1.TouchRequest
-	11,  // 110: kvstore.v1.KvService.Patch:input_type -> kvstore.v1.PatchRequest
-	13,  // 111: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
-	15,  // 112: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
-	17,  // 113: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
-	31,  // 114: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
-	34,  // 115: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
-	36,  // 116: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
-	38,  // 117: kvstore.v1.KvService.Count:input_type -> kvstore.v1.CountRequest
-	40,  // 118: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
-	43,  // 119: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
-	45,  // 120: kvstore.v1.KvService.GrantLease:input_type -> kvstore.v1.GrantLeaseRequest
-	47,  // 121: kvstore.v1.KvService.RenewLeases:input_type -> kvstore.v1.RenewLeasesRequest
-	49,  // 122: kvstore.v1.KvService.RevokeLease:input_type -> kvstore.v1.RevokeLeaseRequest
-	51,  // 123: kvstore.v1.KvService.GetLease:input_type -> kvstore.v1.GetLeaseRequest
-	53,  // 124: kvstore.v1.KvService.ListLeases:input_type -> kvstore.v1.ListLeasesRequest
-	56,  // 125: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
-	58,  // 126: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
-	61,  // 127: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
-	67,  // 128: kvstore.v1.QueryService.Query:input_type -> kvstore.v1.QueryRequest
-	70,  // 129: kvstore.v1.QueryService.CreateIndex:input_type -> kvstore.v1.CreateIndexRequest
-	73,  // 130: kvstore.v1.QueryService.ListIndexes:input_type -> kvstore.v1.ListIndexesRequest
-	75,  // 131: kvstore.v1.QueryService.DropIndex:input_type -> kvstore.v1.DropIndexRequest
-	78,  // 132: kvstore.v1.HistoryService.EnableHistory:input_type -> kvstore.v1.EnableHistoryRequest
-	80,  // 133: kvstore.v1.HistoryService.DisableHistory:input_type -> kvstore.v1.DisableHistoryRequest
-	82,  // 134: kvstore.v1.HistoryService.ListHistoryPolicies:input_type -> kvstore.v1.ListHistoryPoliciesRequest
-	85,  // 135: kvstore.v1.HistoryService.ListVersions:input_type -> kvstore.v1.ListVersionsRequest
-	87,  // 136: kvstore.v1.HistoryService.GetVersion:input_type -> kvstore.v1.GetVersionRequest
-	94,  // 137: kvstore.v1.HistoryService.PlanRollback:input_type -> kvstore.v1.PlanRollbackRequest
-	96,  // 138: kvstore.v1.HistoryService.Rollback:input_type -> kvstore.v1.RollbackRequest
-	98,  // 139: kvstore.v1.HistoryService.PurgeHistory:input_type -> kvstore.v1.PurgeHistoryRequest
-	89,  // 140: kvstore.v1.PastStateService.ReadAt:input_type -> kvstore.v1.ReadAtRequest
-	91,  // 141: kvstore.v1.PastStateService.CountVersions:input_type -> kvstore.v1.CountVersionsRequest
-	120, // 142: kvstore.v1.PipelineService.Pipeline:input_type -> kvstore.v1.PipelineRequest
-	120, // 143: kvstore.v1.PipelineService.Multiplex:input_type -> kvstore.v1.PipelineRequest
-	100, // 144: kvstore.v1.AggregationService.Aggregate:input_type -> kvstore.v1.AggregateRequest
-	104, // 145: kvstore.v1.UsageService.GetUsage:input_type -> kvstore.v1.GetUsageRequest
-	107, // 146: kvstore.v1.UsageService.GetActivity:input_type -> kvstore.v1.GetActivityRequest
-	110, // 147: kvstore.v1.UsageService.SetQuota:input_type -> kvstore.v1.SetQuotaRequest
-	113, // 148: kvstore.v1.UsageService.DeleteQuota:input_type -> kvstore.v1.DeleteQuotaRequest
-	115, // 149: kvstore.v1.UsageService.ListQuotas:input_type -> kvstore.v1.ListQuotasRequest
-	117, // 150: kvstore.v1.UsageService.ListTenants:input_type -> kvstore.v1.ListTenantsRequest
-	4,   // 151: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
-	6,   // 152: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
-	8,   // 153: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
-	10,  // 154: kvstore.v1.KvService.Touch:output_type -> kvstore.v1.TouchResponse
-	12,  // 155: kvstore.v1.KvService.Patch:output_type -> kvstore.v1.PatchResponse
-	14,  // 156: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
-	16,  // 157: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
-	27,  // 158: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
-	32,  // 159: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
-	35,  // 160: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
-	37,  // 161: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
-	39,  // 162: kvstore.v1.KvService.Count:output_type -> kvstore.v1.CountResponse
-	41,  // 163: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
-	44,  // 164: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
-	46,  // 165: kvstore.v1.KvService.GrantLease:output_type -> kvstore.v1.GrantLeaseResponse
-	48,  // 166: kvstore.v1.KvService.RenewLeases:output_type -> kvstore.v1.RenewLeasesResponse
-	50,  // 167: kvstore.v1.KvService.RevokeLease:output_type -> kvstore.v1.RevokeLeaseResponse
-	52,  // 168: kvstore.v1.KvService.GetLease:output_type -> kvstore.v1.GetLeaseResponse
-	54,  // 169: kvstore.v1.KvService.ListLeases:output_type -> kvstore.v1.ListLeasesResponse
-	57,  // 170: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
-	59,  // 171: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
-	62,  // 172: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
-	68,  // 173: kvstore.v1.QueryService.Query:output_type -> kvstore.v1.QueryResponse
-	71,  // 174: kvstore.v1.QueryService.CreateIndex:output_type -> kvstore.v1.CreateIndexResponse
-	74,  // 175: kvstore.v1.QueryService.ListIndexes:output_type -> kvstore.v1.ListIndexesResponse
-	76,  // 176: kvstore.v1.QueryService.DropIndex:output_type -> kvstore.v1.DropIndexResponse
-	79,  // 177: kvstore.v1.HistoryService.EnableHistory:output_type -> kvstore.v1.EnableHistoryResponse
-	81,  // 178: kvstore.v1.HistoryService.DisableHistory:output_type -> kvstore.v1.DisableHistoryResponse
-	83,  // 179: kvstore.v1.HistoryService.ListHistoryPolicies:output_type -> kvstore.v1.ListHistoryPoliciesResponse
-	86,  // 180: kvstore.v1.HistoryService.ListVersions:output_type -> kvstore.v1.ListVersionsResponse
-	88,  // 181: kvstore.v1.HistoryService.GetVersion:output_type -> kvstore.v1.GetVersionResponse
-	95,  // 182: kvstore.v1.HistoryService.PlanRollback:output_type -> kvstore.v1.PlanRollbackResponse
-	97,  // 183: kvstore.v1.HistoryService.Rollback:output_type -> kvstore.v1.RollbackResponse
-	99,  // 184: kvstore.v1.HistoryService.PurgeHistory:output_type -> kvstore.v1.PurgeHistoryResponse
-	90,  // 185: kvstore.v1.PastStateService.ReadAt:output_type -> kvstore.v1.ReadAtResponse
-	92,  // 186: kvstore.v1.PastStateService.CountVersions:output_type -> kvstore.v1.CountVersionsResponse
-	122, // 187: kvstore.v1.PipelineService.Pipeline:output_type -> kvstore.v1.PipelineResponse
-	122, // 188: kvstore.v1.PipelineService.Multiplex:output_type -> kvstore.v1.PipelineResponse
-	101, // 189: kvstore.v1.AggregationService.Aggregate:output_type -> kvstore.v1.AggregateResponse
-	105, // 190: kvstore.v1.UsageService.GetUsage:output_type -> kvstore.v1.GetUsageResponse
-	108, // 191: kvstore.v1.UsageService.GetActivity:output_type -> kvstore.v1.GetActivityResponse
-	111, // 192: kvstore.v1.UsageService.SetQuota:output_type -> kvstore.v1.SetQuotaResponse
-	114, // 193: kvstore.v1.UsageService.DeleteQuota:output_type -> kvstore.v1.DeleteQuotaResponse
-	116, // 194: kvstore.v1.UsageService.ListQuotas:output_type -> kvstore.v1.ListQuotasResponse
-	118, // 195: kvstore.v1.UsageService.ListTenants:output_type -> kvstore.v1.ListTenantsResponse
-	151, // [151:196] is the sub-list for method output_type
-	106, // [106:151] is the sub-list for method input_type
-	106, // [106:106] is the sub-list for extension type_name
-	106, // [106:106] is the sub-list for extension extendee
-	0,   // [0:106] is the sub-list for field type_name
+	27,  // 14: kvstore.v1.Operation.enqueue:type_name -> kvstore.v1.EnqueueOperation
+	28,  // 15: kvstore.v1.Operation.finish:type_name -> kvstore.v1.FinishOperation
+	30,  // 16: kvstore.v1.TxnResponse.results:type_name -> kvstore.v1.OperationResult
+	4,   // 17: kvstore.v1.OperationResult.put:type_name -> kvstore.v1.PutResponse
+	8,   // 18: kvstore.v1.OperationResult.delete:type_name -> kvstore.v1.DeleteResponse
+	33,  // 19: kvstore.v1.OperationResult.get:type_name -> kvstore.v1.GetResult
+	34,  // 20: kvstore.v1.OperationResult.add:type_name -> kvstore.v1.AddResult
+	12,  // 21: kvstore.v1.OperationResult.patch:type_name -> kvstore.v1.PatchResponse
+	10,  // 22: kvstore.v1.OperationResult.touch:type_name -> kvstore.v1.TouchResponse
+	31,  // 23: kvstore.v1.OperationResult.enqueue:type_name -> kvstore.v1.EnqueueResult
+	32,  // 24: kvstore.v1.OperationResult.finish:type_name -> kvstore.v1.FinishResult
+	37,  // 25: kvstore.v1.GetResult.item:type_name -> kvstore.v1.Item
+	0,   // 26: kvstore.v1.RangeRequest.consistency:type_name -> kvstore.v1.Consistency
+	19,  // 27: kvstore.v1.RangeRequest.filter:type_name -> kvstore.v1.FieldTest
+	37,  // 28: kvstore.v1.RangeResponse.items:type_name -> kvstore.v1.Item
+	0,   // 29: kvstore.v1.ScanRequest.consistency:type_name -> kvstore.v1.Consistency
+	19,  // 30: kvstore.v1.ScanRequest.filter:type_name -> kvstore.v1.FieldTest
+	19,  // 31: kvstore.v1.CountRequest.filter:type_name -> kvstore.v1.FieldTest
+	0,   // 32: kvstore.v1.CountRequest.consistency:type_name -> kvstore.v1.Consistency
+	19,  // 33: kvstore.v1.WatchRequest.filter:type_name -> kvstore.v1.FieldTest
+	46,  // 34: kvstore.v1.WatchResponse.events:type_name -> kvstore.v1.Event
+	1,   // 35: kvstore.v1.Event.kind:type_name -> kvstore.v1.EventKind
+	37,  // 36: kvstore.v1.Event.item:type_name -> kvstore.v1.Item
+	19,  // 37: kvstore.v1.PollRequest.filter:type_name -> kvstore.v1.FieldTest
+	46,  // 38: kvstore.v1.PollResponse.events:type_name -> kvstore.v1.Event
+	59,  // 39: kvstore.v1.ListLeasesResponse.leases:type_name -> kvstore.v1.Lease
+	5,   // 40: kvstore.v1.SessionRequest.get:type_name -> kvstore.v1.GetRequest
+	3,   // 41: kvstore.v1.SessionRequest.put:type_name -> kvstore.v1.PutRequest
+	7,   // 42: kvstore.v1.SessionRequest.delete:type_name -> kvstore.v1.DeleteRequest
+	13,  // 43: kvstore.v1.SessionRequest.batch_put:type_name -> kvstore.v1.BatchPutRequest
+	15,  // 44: kvstore.v1.SessionRequest.batch_get:type_name -> kvstore.v1.BatchGetRequest
+	38,  // 45: kvstore.v1.SessionRequest.range:type_name -> kvstore.v1.RangeRequest
+	17,  // 46: kvstore.v1.SessionRequest.txn:type_name -> kvstore.v1.TxnRequest
+	11,  // 47: kvstore.v1.SessionRequest.patch:type_name -> kvstore.v1.PatchRequest
+	9,   // 48: kvstore.v1.SessionRequest.touch:type_name -> kvstore.v1.TouchRequest
+	42,  // 49: kvstore.v1.SessionRequest.count:type_name -> kvstore.v1.CountRequest
+	49,  // 50: kvstore.v1.SessionRequest.grant_lease:type_name -> kvstore.v1.GrantLeaseRequest
+	51,  // 51: kvstore.v1.SessionRequest.renew_leases:type_name -> kvstore.v1.RenewLeasesRequest
+	53,  // 52: kvstore.v1.SessionRequest.revoke_lease:type_name -> kvstore.v1.RevokeLeaseRequest
+	55,  // 53: kvstore.v1.SessionRequest.get_lease:type_name -> kvstore.v1.GetLeaseRequest
+	57,  // 54: kvstore.v1.SessionRequest.list_leases:type_name -> kvstore.v1.ListLeasesRequest
+	6,   // 55: kvstore.v1.SessionResponse.get:type_name -> kvstore.v1.GetResponse
+	4,   // 56: kvstore.v1.SessionResponse.put:type_name -> kvstore.v1.PutResponse
+	8,   // 57: kvstore.v1.SessionResponse.delete:type_name -> kvstore.v1.DeleteResponse
+	14,  // 58: kvstore.v1.SessionResponse.batch_put:type_name -> kvstore.v1.BatchPutResponse
+	16,  // 59: kvstore.v1.SessionResponse.batch_get:type_name -> kvstore.v1.BatchGetResponse
+	39,  // 60: kvstore.v1.SessionResponse.range:type_name -> kvstore.v1.RangeResponse
+	154, // 61: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
+	29,  // 62: kvstore.v1.SessionResponse.txn:type_name -> kvstore.v1.TxnResponse
+	12,  // 63: kvstore.v1.SessionResponse.patch:type_name -> kvstore.v1.PatchResponse
+	10,  // 64: kvstore.v1.SessionResponse.touch:type_name -> kvstore.v1.TouchResponse
+	43,  // 65: kvstore.v1.SessionResponse.count:type_name -> kvstore.v1.CountResponse
+	50,  // 66: kvstore.v1.SessionResponse.grant_lease:type_name -> kvstore.v1.GrantLeaseResponse
+	52,  // 67: kvstore.v1.SessionResponse.renew_leases:type_name -> kvstore.v1.RenewLeasesResponse
+	54,  // 68: kvstore.v1.SessionResponse.revoke_lease:type_name -> kvstore.v1.RevokeLeaseResponse
+	56,  // 69: kvstore.v1.SessionResponse.get_lease:type_name -> kvstore.v1.GetLeaseResponse
+	58,  // 70: kvstore.v1.SessionResponse.list_leases:type_name -> kvstore.v1.ListLeasesResponse
+	153, // 71: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
+	64,  // 72: kvstore.v1.StatsResponse.shards:type_name -> kvstore.v1.ShardStats
+	68,  // 73: kvstore.v1.GetRingResponse.nodes:type_name -> kvstore.v1.RingNode
+	69,  // 74: kvstore.v1.GetRingResponse.placements:type_name -> kvstore.v1.RingShard
+	67,  // 75: kvstore.v1.GetRingResponse.key_groups:type_name -> kvstore.v1.KeyGroups
+	19,  // 76: kvstore.v1.QueryRequest.filter:type_name -> kvstore.v1.FieldTest
+	70,  // 77: kvstore.v1.QueryRequest.membership:type_name -> kvstore.v1.MembershipTest
+	0,   // 78: kvstore.v1.QueryRequest.consistency:type_name -> kvstore.v1.Consistency
+	37,  // 79: kvstore.v1.QueryResponse.items:type_name -> kvstore.v1.Item
+	73,  // 80: kvstore.v1.QueryResponse.plan:type_name -> kvstore.v1.QueryPlan
+	76,  // 81: kvstore.v1.CreateIndexResponse.index:type_name -> kvstore.v1.Index
+	76,  // 82: kvstore.v1.ListIndexesResponse.indexes:type_name -> kvstore.v1.Index
+	81,  // 83: kvstore.v1.EnableHistoryResponse.policy:type_name -> kvstore.v1.HistoryPolicy
+	81,  // 84: kvstore.v1.ListHistoryPoliciesResponse.policies:type_name -> kvstore.v1.HistoryPolicy
+	2,   // 85: kvstore.v1.KeyVersion.operation:type_name -> kvstore.v1.HistoryOperation
+	88,  // 86: kvstore.v1.ListVersionsResponse.versions:type_name -> kvstore.v1.KeyVersion
+	88,  // 87: kvstore.v1.GetVersionResponse.version:type_name -> kvstore.v1.KeyVersion
+	88,  // 88: kvstore.v1.ReadAtResponse.versions:type_name -> kvstore.v1.KeyVersion
+	97,  // 89: kvstore.v1.PlanRollbackResponse.steps:type_name -> kvstore.v1.RollbackStep
+	97,  // 90: kvstore.v1.RollbackRequest.steps:type_name -> kvstore.v1.RollbackStep
+	19,  // 91: kvstore.v1.AggregateRequest.filter:type_name -> kvstore.v1.FieldTest
+	70,  // 92: kvstore.v1.AggregateRequest.membership:type_name -> kvstore.v1.MembershipTest
+	0,   // 93: kvstore.v1.AggregateRequest.consistency:type_name -> kvstore.v1.Consistency
+	106, // 94: kvstore.v1.AggregateResponse.groups:type_name -> kvstore.v1.AggregateGroup
+	73,  // 95: kvstore.v1.AggregateResponse.plan:type_name -> kvstore.v1.QueryPlan
+	107, // 96: kvstore.v1.AggregateGroup.fields:type_name -> kvstore.v1.FieldTotals
+	110, // 97: kvstore.v1.GetUsageResponse.total:type_name -> kvstore.v1.FolderUsage
+	110, // 98: kvstore.v1.GetUsageResponse.folders:type_name -> kvstore.v1.FolderUsage
+	110, // 99: kvstore.v1.GetUsageResponse.direct:type_name -> kvstore.v1.FolderUsage
+	110, // 100: kvstore.v1.GetUsageResponse.other:type_name -> kvstore.v1.FolderUsage
+	113, // 101: kvstore.v1.GetActivityResponse.keys:type_name -> kvstore.v1.Activity
+	113, // 102: kvstore.v1.GetActivityResponse.users:type_name -> kvstore.v1.Activity
+	116, // 103: kvstore.v1.SetQuotaResponse.quota:type_name -> kvstore.v1.Quota
+	116, // 104: kvstore.v1.ListQuotasResponse.quotas:type_name -> kvstore.v1.Quota
+	123, // 105: kvstore.v1.ListTenantsResponse.tenants:type_name -> kvstore.v1.TenantUsage
+	116, // 106: kvstore.v1.TenantUsage.quota:type_name -> kvstore.v1.Quota
+	125, // 107: kvstore.v1.PipelineRequest.calls:type_name -> kvstore.v1.PipelinedCall
+	127, // 108: kvstore.v1.PipelineResponse.results:type_name -> kvstore.v1.PipelinedResult
+	154, // 109: kvstore.v1.PipelinedResult.status:type_name -> google.rpc.Status
+	130, // 110: kvstore.v1.ClaimJobsResponse.jobs:type_name -> kvstore.v1.Job
+	139, // 111: kvstore.v1.ListQueuesResponse.queues:type_name -> kvstore.v1.Queue
+	146, // 112: kvstore.v1.ListFeedsResponse.feeds:type_name -> kvstore.v1.Feed
+	149, // 113: kvstore.v1.ReadFeedResponse.changes:type_name -> kvstore.v1.FeedChange
+	1,   // 114: kvstore.v1.FeedChange.kind:type_name -> kvstore.v1.EventKind
+	37,  // 115: kvstore.v1.FeedChange.item:type_name -> kvstore.v1.Item
+	3,   // 116: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
+	5,   // 117: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
+	7,   // 118: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
+	9,   // 119: kvstore.v1.KvService.Touch:input_type -> kvstore.v1.TouchRequest
+	11,  // 120: kvstore.v1.KvService.Patch:input_type -> kvstore.v1.PatchRequest
+	13,  // 121: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
+	15,  // 122: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
+	17,  // 123: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
+	35,  // 124: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
+	38,  // 125: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
+	40,  // 126: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
+	42,  // 127: kvstore.v1.KvService.Count:input_type -> kvstore.v1.CountRequest
+	44,  // 128: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
+	47,  // 129: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
+	49,  // 130: kvstore.v1.KvService.GrantLease:input_type -> kvstore.v1.GrantLeaseRequest
+	51,  // 131: kvstore.v1.KvService.RenewLeases:input_type -> kvstore.v1.RenewLeasesRequest
+	53,  // 132: kvstore.v1.KvService.RevokeLease:input_type -> kvstore.v1.RevokeLeaseRequest
+	55,  // 133: kvstore.v1.KvService.GetLease:input_type -> kvstore.v1.GetLeaseRequest
+	57,  // 134: kvstore.v1.KvService.ListLeases:input_type -> kvstore.v1.ListLeasesRequest
+	60,  // 135: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
+	62,  // 136: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
+	65,  // 137: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
+	71,  // 138: kvstore.v1.QueryService.Query:input_type -> kvstore.v1.QueryRequest
+	74,  // 139: kvstore.v1.QueryService.CreateIndex:input_type -> kvstore.v1.CreateIndexRequest
+	77,  // 140: kvstore.v1.QueryService.ListIndexes:input_type -> kvstore.v1.ListIndexesRequest
+	79,  // 141: kvstore.v1.QueryService.DropIndex:input_type -> kvstore.v1.DropIndexRequest
+	82,  // 142: kvstore.v1.HistoryService.EnableHistory:input_type -> kvstore.v1.EnableHistoryRequest
+	84,  // 143: kvstore.v1.HistoryService.DisableHistory:input_type -> kvstore.v1.DisableHistoryRequest
+	86,  // 144: kvstore.v1.HistoryService.ListHistoryPolicies:input_type -> kvstore.v1.ListHistoryPoliciesRequest
+	89,  // 145: kvstore.v1.HistoryService.ListVersions:input_type -> kvstore.v1.ListVersionsRequest
+	91,  // 146: kvstore.v1.HistoryService.GetVersion:input_type -> kvstore.v1.GetVersionRequest
+	98,  // 147: kvstore.v1.HistoryService.PlanRollback:input_type -> kvstore.v1.PlanRollbackRequest
+	100, // 148: kvstore.v1.HistoryService.Rollback:input_type -> kvstore.v1.RollbackRequest
+	102, // 149: kvstore.v1.HistoryService.PurgeHistory:input_type -> kvstore.v1.PurgeHistoryRequest
+	93,  // 150: kvstore.v1.PastStateService.ReadAt:input_type -> kvstore.v1.ReadAtRequest
+	95,  // 151: kvstore.v1.PastStateService.CountVersions:input_type -> kvstore.v1.CountVersionsRequest
+	124, // 152: kvstore.v1.PipelineService.Pipeline:input_type -> kvstore.v1.PipelineRequest
+	124, // 153: kvstore.v1.PipelineService.Multiplex:input_type -> kvstore.v1.PipelineRequest
+	104, // 154: kvstore.v1.AggregationService.Aggregate:input_type -> kvstore.v1.AggregateRequest
+	108, // 155: kvstore.v1.UsageService.GetUsage:input_type -> kvstore.v1.GetUsageRequest
+	111, // 156: kvstore.v1.UsageService.GetActivity:input_type -> kvstore.v1.GetActivityRequest
+	114, // 157: kvstore.v1.UsageService.SetQuota:input_type -> kvstore.v1.SetQuotaRequest
+	117, // 158: kvstore.v1.UsageService.DeleteQuota:input_type -> kvstore.v1.DeleteQuotaRequest
+	119, // 159: kvstore.v1.UsageService.ListQuotas:input_type -> kvstore.v1.ListQuotasRequest
+	121, // 160: kvstore.v1.UsageService.ListTenants:input_type -> kvstore.v1.ListTenantsRequest
+	128, // 161: kvstore.v1.QueueService.ClaimJobs:input_type -> kvstore.v1.ClaimJobsRequest
+	131, // 162: kvstore.v1.QueueService.RenewClaims:input_type -> kvstore.v1.RenewClaimsRequest
+	133, // 163: kvstore.v1.QueueService.FailJob:input_type -> kvstore.v1.FailJobRequest
+	135, // 164: kvstore.v1.QueueService.RetryDeadJobs:input_type -> kvstore.v1.RetryDeadJobsRequest
+	137, // 165: kvstore.v1.QueueService.ListQueues:input_type -> kvstore.v1.ListQueuesRequest
+	140, // 166: kvstore.v1.FeedService.CreateFeed:input_type -> kvstore.v1.CreateFeedRequest
+	142, // 167: kvstore.v1.FeedService.DeleteFeed:input_type -> kvstore.v1.DeleteFeedRequest
+	144, // 168: kvstore.v1.FeedService.ListFeeds:input_type -> kvstore.v1.ListFeedsRequest
+	147, // 169: kvstore.v1.FeedService.ReadFeed:input_type -> kvstore.v1.ReadFeedRequest
+	150, // 170: kvstore.v1.FeedService.AcknowledgeFeed:input_type -> kvstore.v1.AcknowledgeFeedRequest
+	4,   // 171: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
+	6,   // 172: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
+	8,   // 173: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
+	10,  // 174: kvstore.v1.KvService.Touch:output_type -> kvstore.v1.TouchResponse
+	12,  // 175: kvstore.v1.KvService.Patch:output_type -> kvstore.v1.PatchResponse
+	14,  // 176: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
+	16,  // 177: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
+	29,  // 178: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
+	36,  // 179: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
+	39,  // 180: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
+	41,  // 181: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
+	43,  // 182: kvstore.v1.KvService.Count:output_type -> kvstore.v1.CountResponse
+	45,  // 183: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
+	48,  // 184: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
+	50,  // 185: kvstore.v1.KvService.GrantLease:output_type -> kvstore.v1.GrantLeaseResponse
+	52,  // 186: kvstore.v1.KvService.RenewLeases:output_type -> kvstore.v1.RenewLeasesResponse
+	54,  // 187: kvstore.v1.KvService.RevokeLease:output_type -> kvstore.v1.RevokeLeaseResponse
+	56,  // 188: kvstore.v1.KvService.GetLease:output_type -> kvstore.v1.GetLeaseResponse
+	58,  // 189: kvstore.v1.KvService.ListLeases:output_type -> kvstore.v1.ListLeasesResponse
+	61,  // 190: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
+	63,  // 191: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
+	66,  // 192: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
+	72,  // 193: kvstore.v1.QueryService.Query:output_type -> kvstore.v1.QueryResponse
+	75,  // 194: kvstore.v1.QueryService.CreateIndex:output_type -> kvstore.v1.CreateIndexResponse
+	78,  // 195: kvstore.v1.QueryService.ListIndexes:output_type -> kvstore.v1.ListIndexesResponse
+	80,  // 196: kvstore.v1.QueryService.DropIndex:output_type -> kvstore.v1.DropIndexResponse
+	83,  // 197: kvstore.v1.HistoryService.EnableHistory:output_type -> kvstore.v1.EnableHistoryResponse
+	85,  // 198: kvstore.v1.HistoryService.DisableHistory:output_type -> kvstore.v1.DisableHistoryResponse
+	87,  // 199: kvstore.v1.HistoryService.ListHistoryPolicies:output_type -> kvstore.v1.ListHistoryPoliciesResponse
+	90,  // 200: kvstore.v1.HistoryService.ListVersions:output_type -> kvstore.v1.ListVersionsResponse
+	92,  // 201: kvstore.v1.HistoryService.GetVersion:output_type -> kvstore.v1.GetVersionResponse
+	99,  // 202: kvstore.v1.HistoryService.PlanRollback:output_type -> kvstore.v1.PlanRollbackResponse
+	101, // 203: kvstore.v1.HistoryService.Rollback:output_type -> kvstore.v1.RollbackResponse
+	103, // 204: kvstore.v1.HistoryService.PurgeHistory:output_type -> kvstore.v1.PurgeHistoryResponse
+	94,  // 205: kvstore.v1.PastStateService.ReadAt:output_type -> kvstore.v1.ReadAtResponse
+	96,  // 206: kvstore.v1.PastStateService.CountVersions:output_type -> kvstore.v1.CountVersionsResponse
+	126, // 207: kvstore.v1.PipelineService.Pipeline:output_type -> kvstore.v1.PipelineResponse
+	126, // 208: kvstore.v1.PipelineService.Multiplex:output_type -> kvstore.v1.PipelineResponse
+	105, // 209: kvstore.v1.AggregationService.Aggregate:output_type -> kvstore.v1.AggregateResponse
+	109, // 210: kvstore.v1.UsageService.GetUsage:output_type -> kvstore.v1.GetUsageResponse
+	112, // 211: kvstore.v1.UsageService.GetActivity:output_type -> kvstore.v1.GetActivityResponse
+	115, // 212: kvstore.v1.UsageService.SetQuota:output_type -> kvstore.v1.SetQuotaResponse
+	118, // 213: kvstore.v1.UsageService.DeleteQuota:output_type -> kvstore.v1.DeleteQuotaResponse
+	120, // 214: kvstore.v1.UsageService.ListQuotas:output_type -> kvstore.v1.ListQuotasResponse
+	122, // 215: kvstore.v1.UsageService.ListTenants:output_type -> kvstore.v1.ListTenantsResponse
+	129, // 216: kvstore.v1.QueueService.ClaimJobs:output_type -> kvstore.v1.ClaimJobsResponse
+	132, // 217: kvstore.v1.QueueService.RenewClaims:output_type -> kvstore.v1.RenewClaimsResponse
+	134, // 218: kvstore.v1.QueueService.FailJob:output_type -> kvstore.v1.FailJobResponse
+	136, // 219: kvstore.v1.QueueService.RetryDeadJobs:output_type -> kvstore.v1.RetryDeadJobsResponse
+	138, // 220: kvstore.v1.QueueService.ListQueues:output_type -> kvstore.v1.ListQueuesResponse
+	141, // 221: kvstore.v1.FeedService.CreateFeed:output_type -> kvstore.v1.CreateFeedResponse
+	143, // 222: kvstore.v1.FeedService.DeleteFeed:output_type -> kvstore.v1.DeleteFeedResponse
+	145, // 223: kvstore.v1.FeedService.ListFeeds:output_type -> kvstore.v1.ListFeedsResponse
+	148, // 224: kvstore.v1.FeedService.ReadFeed:output_type -> kvstore.v1.ReadFeedResponse
+	151, // 225: kvstore.v1.FeedService.AcknowledgeFeed:output_type -> kvstore.v1.AcknowledgeFeedResponse
+	171, // [171:226] is the sub-list for method output_type
+	116, // [116:171] is the sub-list for method input_type
+	116, // [116:116] is the sub-list for extension type_name
+	116, // [116:116] is the sub-list for extension extendee
+	0,   // [0:116] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_v1_kv_proto_init() }
@@ -11647,6 +13638,8 @@ func file_kvstore_v1_kv_proto_init() {
 		(*Operation_Add)(nil),
 		(*Operation_Patch)(nil),
 		(*Operation_Touch)(nil),
+		(*Operation_Enqueue)(nil),
+		(*Operation_Finish)(nil),
 	}
 	file_kvstore_v1_kv_proto_msgTypes[18].OneofWrappers = []any{
 		(*PutOperation_Value)(nil),
@@ -11658,31 +13651,34 @@ func file_kvstore_v1_kv_proto_init() {
 		(*PatchOperation_JsonPatch)(nil),
 	}
 	file_kvstore_v1_kv_proto_msgTypes[23].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[25].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[24].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[27].OneofWrappers = []any{
 		(*OperationResult_Put)(nil),
 		(*OperationResult_Delete)(nil),
 		(*OperationResult_Get)(nil),
 		(*OperationResult_Add)(nil),
 		(*OperationResult_Patch)(nil),
 		(*OperationResult_Touch)(nil),
+		(*OperationResult_Enqueue)(nil),
+		(*OperationResult_Finish)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[28].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[30].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[32].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[34].OneofWrappers = []any{
 		(*Item_Value)(nil),
 		(*Item_Raw)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[31].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[32].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[33].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[34].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[35].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[36].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[37].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[38].OneofWrappers = []any{
 		(*ScanResponse_Value)(nil),
 		(*ScanResponse_Raw)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[35].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[40].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[42].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[50].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[53].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[39].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[44].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[46].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[54].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[57].OneofWrappers = []any{
 		(*SessionRequest_Get)(nil),
 		(*SessionRequest_Put)(nil),
 		(*SessionRequest_Delete)(nil),
@@ -11699,7 +13695,7 @@ func file_kvstore_v1_kv_proto_init() {
 		(*SessionRequest_GetLease)(nil),
 		(*SessionRequest_ListLeases)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[54].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[58].OneofWrappers = []any{
 		(*SessionResponse_Get)(nil),
 		(*SessionResponse_Put)(nil),
 		(*SessionResponse_Delete)(nil),
@@ -11717,51 +13713,56 @@ func file_kvstore_v1_kv_proto_init() {
 		(*SessionResponse_GetLease)(nil),
 		(*SessionResponse_ListLeases)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[62].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[63].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[66].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[67].OneofWrappers = []any{
 		(*MembershipTest_Contains)(nil),
 		(*MembershipTest_OneOf)(nil),
 		(*MembershipTest_ContainsAny)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[64].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[69].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[74].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[75].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[77].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[81].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[68].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[73].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[78].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[79].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[81].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[85].OneofWrappers = []any{
 		(*KeyVersion_Value)(nil),
 		(*KeyVersion_Raw)(nil),
 	}
-	file_kvstore_v1_kv_proto_msgTypes[82].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[86].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[88].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[90].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[91].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[93].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[92].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[94].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[95].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[97].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[99].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[100].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[101].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[103].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[104].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[107].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[109].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[110].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[105].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[108].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[111].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[113].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[114].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[120].OneofWrappers = []any{
+	file_kvstore_v1_kv_proto_msgTypes[118].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[124].OneofWrappers = []any{
 		(*PipelinedResult_Response)(nil),
 		(*PipelinedResult_Status)(nil),
 		(*PipelinedResult_Declined)(nil),
 	}
+	file_kvstore_v1_kv_proto_msgTypes[125].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[128].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[137].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[143].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[144].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_v1_kv_proto_rawDesc), len(file_kvstore_v1_kv_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   123,
+			NumMessages:   151,
 			NumExtensions: 0,
-			NumServices:   7,
+			NumServices:   9,
 		},
 		GoTypes:           file_kvstore_v1_kv_proto_goTypes,
 		DependencyIndexes: file_kvstore_v1_kv_proto_depIdxs,

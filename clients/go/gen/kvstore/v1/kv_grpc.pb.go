@@ -2531,3 +2531,569 @@ var UsageService_ServiceDesc = grpc.ServiceDesc{
 	Streams:  []grpc.StreamDesc{},
 	Metadata: "kvstore/v1/kv.proto",
 }
+
+const (
+	QueueService_ClaimJobs_FullMethodName     = "/kvstore.v1.QueueService/ClaimJobs"
+	QueueService_RenewClaims_FullMethodName   = "/kvstore.v1.QueueService/RenewClaims"
+	QueueService_FailJob_FullMethodName       = "/kvstore.v1.QueueService/FailJob"
+	QueueService_RetryDeadJobs_FullMethodName = "/kvstore.v1.QueueService/RetryDeadJobs"
+	QueueService_ListQueues_FullMethodName    = "/kvstore.v1.QueueService/ListQueues"
+)
+
+// QueueServiceClient is the client API for QueueService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Hands out the jobs of queues. A transaction enqueues a job, and another finishes it; see Operation.
+//
+// A queue exists while it has jobs, which are the keys below `.queues/NAME/`. The calls need the
+// permissions to read and to write those keys. They need cluster version 8, and are not available in
+// etcd mode.
+type QueueServiceClient interface {
+	// Claims due jobs, oldest first, and waits if there are none. A job whose claim is not renewed in
+	// time is delivered again. That includes the jobs of a call whose response is lost.
+	ClaimJobs(ctx context.Context, in *ClaimJobsRequest, opts ...grpc.CallOption) (*ClaimJobsResponse, error)
+	// Extends claims. The call can be retried.
+	RenewClaims(ctx context.Context, in *RenewClaimsRequest, opts ...grpc.CallOption) (*RenewClaimsResponse, error)
+	// Ends a claim without finishing its job. The job returns after its backoff, or becomes a dead
+	// letter if that was its last delivery. Returns ABORTED with reason CLAIM_LOST if the claim has
+	// ended, which includes a retry of this call.
+	FailJob(ctx context.Context, in *FailJobRequest, opts ...grpc.CallOption) (*FailJobResponse, error)
+	// Enqueues one page of dead letters again, each with all of its deliveries. The dead letters are
+	// the keys below `.queues/NAME/dead/`.
+	RetryDeadJobs(ctx context.Context, in *RetryDeadJobsRequest, opts ...grpc.CallOption) (*RetryDeadJobsResponse, error)
+	// Counts the jobs of one queue, or of one page of all queues. Needs the permission to read their
+	// keys, or the observe permission.
+	ListQueues(ctx context.Context, in *ListQueuesRequest, opts ...grpc.CallOption) (*ListQueuesResponse, error)
+}
+
+type queueServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewQueueServiceClient(cc grpc.ClientConnInterface) QueueServiceClient {
+	return &queueServiceClient{cc}
+}
+
+func (c *queueServiceClient) ClaimJobs(ctx context.Context, in *ClaimJobsRequest, opts ...grpc.CallOption) (*ClaimJobsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ClaimJobsResponse)
+	err := c.cc.Invoke(ctx, QueueService_ClaimJobs_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *queueServiceClient) RenewClaims(ctx context.Context, in *RenewClaimsRequest, opts ...grpc.CallOption) (*RenewClaimsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RenewClaimsResponse)
+	err := c.cc.Invoke(ctx, QueueService_RenewClaims_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *queueServiceClient) FailJob(ctx context.Context, in *FailJobRequest, opts ...grpc.CallOption) (*FailJobResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FailJobResponse)
+	err := c.cc.Invoke(ctx, QueueService_FailJob_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *queueServiceClient) RetryDeadJobs(ctx context.Context, in *RetryDeadJobsRequest, opts ...grpc.CallOption) (*RetryDeadJobsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RetryDeadJobsResponse)
+	err := c.cc.Invoke(ctx, QueueService_RetryDeadJobs_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *queueServiceClient) ListQueues(ctx context.Context, in *ListQueuesRequest, opts ...grpc.CallOption) (*ListQueuesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListQueuesResponse)
+	err := c.cc.Invoke(ctx, QueueService_ListQueues_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// QueueServiceServer is the server API for QueueService service.
+// All implementations must embed UnimplementedQueueServiceServer
+// for forward compatibility.
+//
+// Hands out the jobs of queues. A transaction enqueues a job, and another finishes it; see Operation.
+//
+// A queue exists while it has jobs, which are the keys below `.queues/NAME/`. The calls need the
+// permissions to read and to write those keys. They need cluster version 8, and are not available in
+// etcd mode.
+type QueueServiceServer interface {
+	// Claims due jobs, oldest first, and waits if there are none. A job whose claim is not renewed in
+	// time is delivered again. That includes the jobs of a call whose response is lost.
+	ClaimJobs(context.Context, *ClaimJobsRequest) (*ClaimJobsResponse, error)
+	// Extends claims. The call can be retried.
+	RenewClaims(context.Context, *RenewClaimsRequest) (*RenewClaimsResponse, error)
+	// Ends a claim without finishing its job. The job returns after its backoff, or becomes a dead
+	// letter if that was its last delivery. Returns ABORTED with reason CLAIM_LOST if the claim has
+	// ended, which includes a retry of this call.
+	FailJob(context.Context, *FailJobRequest) (*FailJobResponse, error)
+	// Enqueues one page of dead letters again, each with all of its deliveries. The dead letters are
+	// the keys below `.queues/NAME/dead/`.
+	RetryDeadJobs(context.Context, *RetryDeadJobsRequest) (*RetryDeadJobsResponse, error)
+	// Counts the jobs of one queue, or of one page of all queues. Needs the permission to read their
+	// keys, or the observe permission.
+	ListQueues(context.Context, *ListQueuesRequest) (*ListQueuesResponse, error)
+	mustEmbedUnimplementedQueueServiceServer()
+}
+
+// UnimplementedQueueServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedQueueServiceServer struct{}
+
+func (UnimplementedQueueServiceServer) ClaimJobs(context.Context, *ClaimJobsRequest) (*ClaimJobsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ClaimJobs not implemented")
+}
+func (UnimplementedQueueServiceServer) RenewClaims(context.Context, *RenewClaimsRequest) (*RenewClaimsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RenewClaims not implemented")
+}
+func (UnimplementedQueueServiceServer) FailJob(context.Context, *FailJobRequest) (*FailJobResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FailJob not implemented")
+}
+func (UnimplementedQueueServiceServer) RetryDeadJobs(context.Context, *RetryDeadJobsRequest) (*RetryDeadJobsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RetryDeadJobs not implemented")
+}
+func (UnimplementedQueueServiceServer) ListQueues(context.Context, *ListQueuesRequest) (*ListQueuesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListQueues not implemented")
+}
+func (UnimplementedQueueServiceServer) mustEmbedUnimplementedQueueServiceServer() {}
+func (UnimplementedQueueServiceServer) testEmbeddedByValue()                      {}
+
+// UnsafeQueueServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to QueueServiceServer will
+// result in compilation errors.
+type UnsafeQueueServiceServer interface {
+	mustEmbedUnimplementedQueueServiceServer()
+}
+
+func RegisterQueueServiceServer(s grpc.ServiceRegistrar, srv QueueServiceServer) {
+	// If the following call panics, it indicates UnimplementedQueueServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&QueueService_ServiceDesc, srv)
+}
+
+func _QueueService_ClaimJobs_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ClaimJobsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QueueServiceServer).ClaimJobs(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: QueueService_ClaimJobs_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QueueServiceServer).ClaimJobs(ctx, req.(*ClaimJobsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _QueueService_RenewClaims_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RenewClaimsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QueueServiceServer).RenewClaims(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: QueueService_RenewClaims_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QueueServiceServer).RenewClaims(ctx, req.(*RenewClaimsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _QueueService_FailJob_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FailJobRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QueueServiceServer).FailJob(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: QueueService_FailJob_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QueueServiceServer).FailJob(ctx, req.(*FailJobRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _QueueService_RetryDeadJobs_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RetryDeadJobsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QueueServiceServer).RetryDeadJobs(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: QueueService_RetryDeadJobs_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QueueServiceServer).RetryDeadJobs(ctx, req.(*RetryDeadJobsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _QueueService_ListQueues_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListQueuesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QueueServiceServer).ListQueues(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: QueueService_ListQueues_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QueueServiceServer).ListQueues(ctx, req.(*ListQueuesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// QueueService_ServiceDesc is the grpc.ServiceDesc for QueueService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var QueueService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "kvstore.v1.QueueService",
+	HandlerType: (*QueueServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "ClaimJobs",
+			Handler:    _QueueService_ClaimJobs_Handler,
+		},
+		{
+			MethodName: "RenewClaims",
+			Handler:    _QueueService_RenewClaims_Handler,
+		},
+		{
+			MethodName: "FailJob",
+			Handler:    _QueueService_FailJob_Handler,
+		},
+		{
+			MethodName: "RetryDeadJobs",
+			Handler:    _QueueService_RetryDeadJobs_Handler,
+		},
+		{
+			MethodName: "ListQueues",
+			Handler:    _QueueService_ListQueues_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "kvstore/v1/kv.proto",
+}
+
+const (
+	FeedService_CreateFeed_FullMethodName      = "/kvstore.v1.FeedService/CreateFeed"
+	FeedService_DeleteFeed_FullMethodName      = "/kvstore.v1.FeedService/DeleteFeed"
+	FeedService_ListFeeds_FullMethodName       = "/kvstore.v1.FeedService/ListFeeds"
+	FeedService_ReadFeed_FullMethodName        = "/kvstore.v1.FeedService/ReadFeed"
+	FeedService_AcknowledgeFeed_FullMethodName = "/kvstore.v1.FeedService/AcknowledgeFeed"
+)
+
+// FeedServiceClient is the client API for FeedService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Keeps the changes of a prefix until a consumer acknowledges them. The calls need cluster version 8,
+// and are not available in etcd mode.
+type FeedServiceClient interface {
+	// Creates a feed, which starts with the next change. Needs the admin permission. Repeating a call
+	// is not an error, but a different definition with the same name returns FAILED_PRECONDITION.
+	CreateFeed(ctx context.Context, in *CreateFeedRequest, opts ...grpc.CallOption) (*CreateFeedResponse, error)
+	// Deletes a feed with its unacknowledged changes. Needs the admin permission. A missing feed is
+	// not an error: `deleted` is false.
+	DeleteFeed(ctx context.Context, in *DeleteFeedRequest, opts ...grpc.CallOption) (*DeleteFeedResponse, error)
+	// Lists the feeds that the user may consume, with their lag. Observers see all feeds.
+	ListFeeds(ctx context.Context, in *ListFeedsRequest, opts ...grpc.CallOption) (*ListFeedsResponse, error)
+	// Returns the batch after the last acknowledged one, and waits if there is none. The call first
+	// takes the feed for its lease, and waits while another lease holds it. Returns NOT_FOUND with
+	// reason FEED_NOT_FOUND or LEASE_NOT_FOUND if the feed or the lease does not exist.
+	ReadFeed(ctx context.Context, in *ReadFeedRequest, opts ...grpc.CallOption) (*ReadFeedResponse, error)
+	// Moves the feed past a batch. The call can be retried. Returns ABORTED with reason CLAIM_LOST
+	// unless the lease holds the feed.
+	AcknowledgeFeed(ctx context.Context, in *AcknowledgeFeedRequest, opts ...grpc.CallOption) (*AcknowledgeFeedResponse, error)
+}
+
+type feedServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewFeedServiceClient(cc grpc.ClientConnInterface) FeedServiceClient {
+	return &feedServiceClient{cc}
+}
+
+func (c *feedServiceClient) CreateFeed(ctx context.Context, in *CreateFeedRequest, opts ...grpc.CallOption) (*CreateFeedResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CreateFeedResponse)
+	err := c.cc.Invoke(ctx, FeedService_CreateFeed_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *feedServiceClient) DeleteFeed(ctx context.Context, in *DeleteFeedRequest, opts ...grpc.CallOption) (*DeleteFeedResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteFeedResponse)
+	err := c.cc.Invoke(ctx, FeedService_DeleteFeed_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *feedServiceClient) ListFeeds(ctx context.Context, in *ListFeedsRequest, opts ...grpc.CallOption) (*ListFeedsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListFeedsResponse)
+	err := c.cc.Invoke(ctx, FeedService_ListFeeds_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *feedServiceClient) ReadFeed(ctx context.Context, in *ReadFeedRequest, opts ...grpc.CallOption) (*ReadFeedResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReadFeedResponse)
+	err := c.cc.Invoke(ctx, FeedService_ReadFeed_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *feedServiceClient) AcknowledgeFeed(ctx context.Context, in *AcknowledgeFeedRequest, opts ...grpc.CallOption) (*AcknowledgeFeedResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AcknowledgeFeedResponse)
+	err := c.cc.Invoke(ctx, FeedService_AcknowledgeFeed_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// FeedServiceServer is the server API for FeedService service.
+// All implementations must embed UnimplementedFeedServiceServer
+// for forward compatibility.
+//
+// Keeps the changes of a prefix until a consumer acknowledges them. The calls need cluster version 8,
+// and are not available in etcd mode.
+type FeedServiceServer interface {
+	// Creates a feed, which starts with the next change. Needs the admin permission. Repeating a call
+	// is not an error, but a different definition with the same name returns FAILED_PRECONDITION.
+	CreateFeed(context.Context, *CreateFeedRequest) (*CreateFeedResponse, error)
+	// Deletes a feed with its unacknowledged changes. Needs the admin permission. A missing feed is
+	// not an error: `deleted` is false.
+	DeleteFeed(context.Context, *DeleteFeedRequest) (*DeleteFeedResponse, error)
+	// Lists the feeds that the user may consume, with their lag. Observers see all feeds.
+	ListFeeds(context.Context, *ListFeedsRequest) (*ListFeedsResponse, error)
+	// Returns the batch after the last acknowledged one, and waits if there is none. The call first
+	// takes the feed for its lease, and waits while another lease holds it. Returns NOT_FOUND with
+	// reason FEED_NOT_FOUND or LEASE_NOT_FOUND if the feed or the lease does not exist.
+	ReadFeed(context.Context, *ReadFeedRequest) (*ReadFeedResponse, error)
+	// Moves the feed past a batch. The call can be retried. Returns ABORTED with reason CLAIM_LOST
+	// unless the lease holds the feed.
+	AcknowledgeFeed(context.Context, *AcknowledgeFeedRequest) (*AcknowledgeFeedResponse, error)
+	mustEmbedUnimplementedFeedServiceServer()
+}
+
+// UnimplementedFeedServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedFeedServiceServer struct{}
+
+func (UnimplementedFeedServiceServer) CreateFeed(context.Context, *CreateFeedRequest) (*CreateFeedResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CreateFeed not implemented")
+}
+func (UnimplementedFeedServiceServer) DeleteFeed(context.Context, *DeleteFeedRequest) (*DeleteFeedResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteFeed not implemented")
+}
+func (UnimplementedFeedServiceServer) ListFeeds(context.Context, *ListFeedsRequest) (*ListFeedsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListFeeds not implemented")
+}
+func (UnimplementedFeedServiceServer) ReadFeed(context.Context, *ReadFeedRequest) (*ReadFeedResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReadFeed not implemented")
+}
+func (UnimplementedFeedServiceServer) AcknowledgeFeed(context.Context, *AcknowledgeFeedRequest) (*AcknowledgeFeedResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AcknowledgeFeed not implemented")
+}
+func (UnimplementedFeedServiceServer) mustEmbedUnimplementedFeedServiceServer() {}
+func (UnimplementedFeedServiceServer) testEmbeddedByValue()                     {}
+
+// UnsafeFeedServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to FeedServiceServer will
+// result in compilation errors.
+type UnsafeFeedServiceServer interface {
+	mustEmbedUnimplementedFeedServiceServer()
+}
+
+func RegisterFeedServiceServer(s grpc.ServiceRegistrar, srv FeedServiceServer) {
+	// If the following call panics, it indicates UnimplementedFeedServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&FeedService_ServiceDesc, srv)
+}
+
+func _FeedService_CreateFeed_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CreateFeedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(FeedServiceServer).CreateFeed(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: FeedService_CreateFeed_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(FeedServiceServer).CreateFeed(ctx, req.(*CreateFeedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _FeedService_DeleteFeed_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteFeedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(FeedServiceServer).DeleteFeed(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: FeedService_DeleteFeed_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(FeedServiceServer).DeleteFeed(ctx, req.(*DeleteFeedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _FeedService_ListFeeds_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListFeedsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(FeedServiceServer).ListFeeds(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: FeedService_ListFeeds_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(FeedServiceServer).ListFeeds(ctx, req.(*ListFeedsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _FeedService_ReadFeed_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReadFeedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(FeedServiceServer).ReadFeed(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: FeedService_ReadFeed_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(FeedServiceServer).ReadFeed(ctx, req.(*ReadFeedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _FeedService_AcknowledgeFeed_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AcknowledgeFeedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(FeedServiceServer).AcknowledgeFeed(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: FeedService_AcknowledgeFeed_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(FeedServiceServer).AcknowledgeFeed(ctx, req.(*AcknowledgeFeedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// FeedService_ServiceDesc is the grpc.ServiceDesc for FeedService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var FeedService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "kvstore.v1.FeedService",
+	HandlerType: (*FeedServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "CreateFeed",
+			Handler:    _FeedService_CreateFeed_Handler,
+		},
+		{
+			MethodName: "DeleteFeed",
+			Handler:    _FeedService_DeleteFeed_Handler,
+		},
+		{
+			MethodName: "ListFeeds",
+			Handler:    _FeedService_ListFeeds_Handler,
+		},
+		{
+			MethodName: "ReadFeed",
+			Handler:    _FeedService_ReadFeed_Handler,
+		},
+		{
+			MethodName: "AcknowledgeFeed",
+			Handler:    _FeedService_AcknowledgeFeed_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "kvstore/v1/kv.proto",
+}
