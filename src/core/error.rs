@@ -133,11 +133,15 @@ pub enum Reason {
     InvalidPatch,
     /// A patch does not apply to the stored document.
     PatchFailed,
+    /// A worker no longer has its job, or a consumer its feed.
+    ClaimLost,
+    /// The feed does not exist.
+    FeedNotFound,
 }
 
 impl Reason {
     /// All reasons, in order.
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 43] = [
         Self::KeyNotFound,
         Self::InvalidKey,
         Self::InvalidJson,
@@ -179,6 +183,8 @@ impl Reason {
         Self::InvalidPointer,
         Self::InvalidPatch,
         Self::PatchFailed,
+        Self::ClaimLost,
+        Self::FeedNotFound,
     ];
 
     /// Returns the stable name, as in `ErrorInfo.reason`.
@@ -225,6 +231,8 @@ impl Reason {
             Self::InvalidPointer => "INVALID_POINTER",
             Self::InvalidPatch => "INVALID_PATCH",
             Self::PatchFailed => "PATCH_FAILED",
+            Self::ClaimLost => "CLAIM_LOST",
+            Self::FeedNotFound => "FEED_NOT_FOUND",
         }
     }
 
@@ -242,7 +250,7 @@ impl Reason {
             Self::InvalidLimit => "A page limit is zero.",
             Self::InvalidPageToken => "A page token was not issued for this query.",
             Self::InvalidToken => {
-                "A watch token is malformed, or belongs to a watch of other keys."
+                "A watch token, a feed's token or a job's claim is malformed, or belongs to other keys."
             }
             Self::TokenExpired => "The changes after a watch token are no longer retained.",
             Self::SnapshotGone => "The snapshot of a page token has expired or was lost.",
@@ -286,6 +294,8 @@ impl Reason {
             Self::InvalidPointer => "A JSON Pointer is malformed.",
             Self::InvalidPatch => "A patch is malformed.",
             Self::PatchFailed => "A patch does not apply to the stored document.",
+            Self::ClaimLost => "A worker no longer has its job, or a consumer its feed.",
+            Self::FeedNotFound => "The feed does not exist.",
         }
     }
 
@@ -300,6 +310,9 @@ impl Reason {
                 "Not applied. If the error names a tenant, delete data or raise the quota. Otherwise retry with backoff."
             }
             (Self::LeaseNotFound, _) => "Not applied. Grant a new lease.",
+            (Self::ClaimLost, _) => {
+                "Not applied. Claim another job, or read the feed with a new lease."
+            }
             (Self::KeyNotFound, _) => "Do not retry, unless you are waiting for the key.",
             (_, Kind::Invalid | Kind::NotFound | Kind::Unimplemented) => {
                 "Do not retry. Fix the request."
@@ -329,9 +342,11 @@ impl Reason {
     /// Returns the category of this reason.
     pub const fn kind(self) -> Kind {
         match self {
-            Self::KeyNotFound | Self::UnknownPath | Self::LeaseNotFound | Self::FieldNotFound => {
-                Kind::NotFound
-            }
+            Self::KeyNotFound
+            | Self::UnknownPath
+            | Self::LeaseNotFound
+            | Self::FieldNotFound
+            | Self::FeedNotFound => Kind::NotFound,
             Self::InvalidKey
             | Self::InvalidJson
             | Self::InvalidPointer
@@ -348,7 +363,7 @@ impl Reason {
             | Self::UnknownField
             | Self::InvalidRequest
             | Self::LimitExceeded => Kind::Invalid,
-            Self::VersionMismatch => Kind::Mismatch,
+            Self::VersionMismatch | Self::ClaimLost => Kind::Mismatch,
             Self::Overloaded | Self::DiskFull | Self::Quota => Kind::Overloaded,
             Self::NotServing | Self::ReadOnly | Self::NoLeader | Self::NoQuorum => {
                 Kind::Unavailable
@@ -527,7 +542,7 @@ mod tests {
             assert_eq!(reason as usize, position, "{reason:?} stands where it is declared");
             assert_eq!(Reason::from_name(reason.as_str()), Some(reason));
         }
-        assert_eq!(Reason::PatchFailed as usize + 1, Reason::ALL.len(), "the last one");
+        assert_eq!(Reason::FeedNotFound as usize + 1, Reason::ALL.len(), "the last one");
         assert_eq!(Reason::from_name("NO_SUCH_REASON"), None);
     }
 }

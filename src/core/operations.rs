@@ -90,6 +90,26 @@ macro_rules! operation_table {
                 }
                 streaming {}
             }
+            service queue_service_server::QueueService {
+                unary {
+                    ClaimJobs     claim_jobs(ClaimJobsRequest) -> ClaimJobsResponse              [Known, Waiting];
+                    RenewClaims   renew_claims(RenewClaimsRequest) -> RenewClaimsResponse        [Known, Write];
+                    FailJob       fail_job(FailJobRequest) -> FailJobResponse                    [Known, Write];
+                    RetryDeadJobs retry_dead_jobs(RetryDeadJobsRequest) -> RetryDeadJobsResponse [Known, Write];
+                    ListQueues    list_queues(ListQueuesRequest) -> ListQueuesResponse           [Known, Read];
+                }
+                streaming {}
+            }
+            service feed_service_server::FeedService {
+                unary {
+                    CreateFeed      create_feed(CreateFeedRequest) -> CreateFeedResponse                [Admins, Monitoring];
+                    DeleteFeed      delete_feed(DeleteFeedRequest) -> DeleteFeedResponse                [Admins, Monitoring];
+                    ListFeeds       list_feeds(ListFeedsRequest) -> ListFeedsResponse                   [Known, Monitoring];
+                    ReadFeed        read_feed(ReadFeedRequest) -> ReadFeedResponse                      [Known, Waiting];
+                    AcknowledgeFeed acknowledge_feed(AcknowledgeFeedRequest) -> AcknowledgeFeedResponse [Known, Write];
+                }
+                streaming {}
+            }
             service pipeline_service_server::PipelineService {
                 unary {}
                 streaming {

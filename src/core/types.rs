@@ -14,6 +14,9 @@ use bytes::Bytes;
 /// can only lower it.
 pub const KEY_BYTES_MAX: usize = 4096;
 
+/// The prefix of the keys in which feeds store copies of other keys.
+pub const FEEDS_ROOT: &str = ".feeds/";
+
 /// Longest request id, in bytes.
 pub const REQUEST_ID_BYTES_MAX: usize = 64;
 

@@ -16,6 +16,14 @@ pub enum Bug {
     SkippedSync,
     /// The change log omits touches, so restore points miss changed expiry times.
     UnloggedTouch,
+    /// The retry of an enqueue may have another primary shard than the first attempt.
+    MovedRetry,
+    /// A transaction finishes a job without checking its claim.
+    UncheckedClaim,
+    /// A feed stores its token before the changes that precede the token.
+    TokenBeforeChunks,
+    /// A change log is trimmed regardless of the feeds.
+    UnpinnedLog,
     /// A restore point omits locked keys, and so the unfinished parts of committed transactions.
     UnexportedLocks,
     /// A restore point assumes that its base contains everything up to the previous point.

@@ -5,6 +5,7 @@
 
 #[doc(hidden)]
 pub mod codec;
+mod feed;
 mod method;
 mod operation;
 mod unary;

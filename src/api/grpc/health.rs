@@ -15,11 +15,13 @@ use futures::{Stream, StreamExt as _, stream};
 use kvstore_core::telemetry::{self, Health};
 use kvstore_net::proto::admin;
 use kvstore_net::proto::v1::aggregation_service_server::AggregationServiceServer;
+use kvstore_net::proto::v1::feed_service_server::FeedServiceServer;
 use kvstore_net::proto::v1::history_service_server::HistoryServiceServer;
 use kvstore_net::proto::v1::kv_service_server::KvServiceServer;
 use kvstore_net::proto::v1::past_state_service_server::PastStateServiceServer;
 use kvstore_net::proto::v1::pipeline_service_server::PipelineServiceServer;
 use kvstore_net::proto::v1::query_service_server::QueryServiceServer;
+use kvstore_net::proto::v1::queue_service_server::QueueServiceServer;
 use kvstore_net::proto::v1::usage_service_server::UsageServiceServer;
 use tokio_util::sync::CancellationToken;
 use tonic::server::NamedService;
@@ -32,7 +34,7 @@ use super::routes::SMALL_REQUEST_BYTES;
 use crate::Api;
 
 /// The service names that can be checked.
-const NAMES: [&str; 14] = [
+const NAMES: [&str; 16] = [
     "",
     KvServiceServer::<Api>::NAME,
     QueryServiceServer::<Api>::NAME,
@@ -40,6 +42,8 @@ const NAMES: [&str; 14] = [
     UsageServiceServer::<Api>::NAME,
     HistoryServiceServer::<Api>::NAME,
     PastStateServiceServer::<Api>::NAME,
+    QueueServiceServer::<Api>::NAME,
+    FeedServiceServer::<Api>::NAME,
     PipelineServiceServer::<Api>::NAME,
     admin::admin_service_server::SERVICE_NAME,
     admin::maintenance_service_server::SERVICE_NAME,

@@ -11,11 +11,13 @@ use http::{Request, Response};
 use kvstore_core::telemetry::Health;
 use kvstore_net::proto::DESCRIPTORS;
 use kvstore_net::proto::v1::aggregation_service_server::AggregationServiceServer;
+use kvstore_net::proto::v1::feed_service_server::FeedServiceServer;
 use kvstore_net::proto::v1::history_service_server::HistoryServiceServer;
 use kvstore_net::proto::v1::kv_service_server::KvServiceServer;
 use kvstore_net::proto::v1::past_state_service_server::PastStateServiceServer;
 use kvstore_net::proto::v1::pipeline_service_server::PipelineServiceServer;
 use kvstore_net::proto::v1::query_service_server::QueryServiceServer;
+use kvstore_net::proto::v1::queue_service_server::QueueServiceServer;
 use kvstore_net::proto::v1::usage_service_server::UsageServiceServer;
 use tonic::Status;
 use tonic::body::Body;
@@ -84,6 +86,8 @@ pub fn public_services(api: &Api, health: Arc<Health>) -> Routes {
         .add_service(data_service!(UsageServiceServer))
         .add_service(data_service!(HistoryServiceServer))
         .add_service(data_service!(PastStateServiceServer))
+        .add_service(data_service!(QueueServiceServer))
+        .add_service(data_service!(FeedServiceServer))
         .add_service(data_service!(PipelineServiceServer));
     add_standard_services(&mut routes, api, health, DESCRIPTORS);
     routes.routes()

@@ -147,8 +147,8 @@ impl Api {
             self.0.metrics.rejected(error.reason().as_str());
         }
 
-        // Poll blocks by design, so it does not count as slow.
-        if op != Rpc::Poll {
+        // A long poll blocks by design, so it does not count as slow.
+        if !matches!(op, Rpc::Poll | Rpc::ClaimJobs | Rpc::ReadFeed) {
             let reason = error.map(|error| error.reason().as_str());
             self.0.slow.note_by(user, &FinishedCall { op, started, took, stages, reason }, subject);
         }

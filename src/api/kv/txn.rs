@@ -23,6 +23,7 @@ use kvstore_net::proto::v1::{
 
 use crate::kv::attribution::AttributionResult;
 use crate::kv::field_adds::{self, Positions};
+use crate::kv::job_operations::JobOperations;
 use crate::kv::leases::lease_ref;
 use crate::kv::operation_errors::operation_error;
 use crate::kv::{RunningCall, validate};
@@ -30,8 +31,8 @@ use crate::memory::{COVERED_BYTES, ELEMENT_BYTES};
 use crate::{Api, call::Call};
 
 /// The request field names of a transaction's two branches, each of which is a list of operations.
-const OPERATIONS: &str = "operations";
-const OTHERWISE: &str = "otherwise";
+pub(super) const OPERATIONS: &str = "operations";
+pub(super) const OTHERWISE: &str = "otherwise";
 
 impl Api {
     /// Executes a transaction.
@@ -53,8 +54,9 @@ impl Api {
         let api = self.clone();
         async move {
             api.observed_since(started, async {
-                let (context, outcome) = proposed?.await?;
-                Ok(call.memory.settle(answer(outcome, context, api.limits())?))
+                let (mut context, outcome) = proposed?.await?;
+                let jobs = std::mem::take(&mut context.jobs);
+                Ok(call.memory.settle(jobs.restore(answer(outcome, context, api.limits())?)?))
             })
             .await
         }
@@ -72,11 +74,20 @@ impl Api {
         self.check_serving()?;
         let limits = self.limits();
         let has_writes = written(&request).next().is_some();
-        let TxnRequest { conditions, operations, otherwise, request_id, comment: _ } = request;
+        let TxnRequest { conditions, mut operations, mut otherwise, request_id, comment: _ } =
+            request;
         validate::batch_entries(
             conditions.len() + operations.len() + otherwise.len(),
             limits.batch_entries,
         )?;
+
+        // Reads are idempotent, and recording their documents would let a reader fill the disk.
+        let request_id = call.request_id(request_id.as_deref())?.filter(|_| has_writes);
+        let mut jobs =
+            JobOperations::rewrite([&mut operations, &mut otherwise], request_id.as_ref(), limits)?;
+        if !jobs.is_empty() {
+            self.require_capability(Capability::Queues, "queues")?;
+        }
 
         let conditions = (0..).zip(conditions).map(|(position, condition)| {
             checked_condition(condition, limits)
@@ -89,22 +100,29 @@ impl Api {
             checked_operations(otherwise, OTHERWISE, &call.caller, limits)?;
         let mut txn =
             Txn { conditions, operations, otherwise, found_bytes_max: limits.page_bytes as u64 };
-        validate::batch_size(0, txn.size_bytes(), limits)?;
-        // Reads are idempotent, and recording their documents would let a reader fill the disk.
-        let request_id = call.request_id(request_id.as_deref())?.filter(|_| has_writes);
+        validate::batch_size(0, txn.size_bytes() + jobs.added_bytes(), limits)?;
+        let new_jobs = jobs.attach_to(&mut txn);
 
-        let context = ResponseContext::of(&txn, [of_operations, of_otherwise]);
+        let context =
+            ResponseContext { jobs, ..ResponseContext::of(&txn, [of_operations, of_otherwise]) };
         let router = self.router_for(&mut txn, call)?.attributed(attribution?);
         let router = router.charging(call.memory.account());
         let (most, deadline) = (self.read_bytes(context.most_gets(), false), call.deadline);
 
+        let propose = move || {
+            if new_jobs.is_empty() {
+                return router.transactions().txn(txn, request_id, deadline).map(Either::Left);
+            }
+            Ok(Either::Right(router.queues().txn_with_jobs(txn, new_jobs, request_id, deadline)))
+        };
+
         let proposed = if call.memory.try_reserve_response(most) {
-            Either::Left(router.transactions().txn(txn, request_id, deadline)?)
+            Either::Left(propose()?)
         } else {
             let memory = call.memory.clone();
             Either::Right(Box::pin(async move {
                 memory.reserve_response(most, deadline).await?;
-                router.transactions().txn(txn, request_id, deadline)?.await
+                propose()?.await
             }))
         };
         Ok(proposed.map_ok(|outcome| (context, outcome)))
@@ -291,8 +309,11 @@ pub(super) fn checked_operation(
         Some(operation::Kind::Touch(touch)) => {
             update(key(touch.key)?, Update::Touch { ttl: validate::ttl(touch.ttl)? })
         }
+        Some(operation::Kind::Enqueue(_) | operation::Kind::Finish(_)) => {
+            unreachable!("job operations have been rewritten")
+        }
         None => {
-            let message = "the operation is empty; set one of put, delete, get, add, patch, touch";
+            let message = "the operation is empty; set one of put, delete, get, add, patch, touch, enqueue, finish";
             return Err(Error::new(Reason::InvalidRequest, message));
         }
     })
@@ -345,6 +366,7 @@ struct ResponseContext {
     /// The updates by position, for error messages.
     updates: [BTreeMap<u32, Update>; 2],
     positions: [Positions; 2],
+    jobs: JobOperations,
 }
 
 impl ResponseContext {
@@ -375,7 +397,8 @@ fn answer(
     context: ResponseContext,
     limits: &RequestLimits,
 ) -> Result<TxnResponse> {
-    let ResponseContext { gets: [of_operations, of_otherwise], updates, positions } = context;
+    let ResponseContext { gets: [of_operations, of_otherwise], updates, positions, jobs: _ } =
+        context;
     let positions = &positions[usize::from(!outcome.succeeded())];
     let (succeeded, failed_conditions, results) = match outcome {
         TxnOutcome::Done { succeeded, failed, results } => (succeeded, failed, results),

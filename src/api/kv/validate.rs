@@ -410,6 +410,30 @@ pub fn settings_change(
     Ok(change)
 }
 
+/// Checks that JSON text stays within the depth limit as a member of another document.
+pub(super) fn embeddable(text: &str) -> Result<()> {
+    if is_too_deep(&format!("[{text}]")) {
+        let message =
+            format!("the value nests deeper than {} arrays and objects", JSON_DEPTH_MAX - 1);
+        return Err(Error::new(Reason::InvalidJson, message).with("max", JSON_DEPTH_MAX - 1));
+    }
+    Ok(())
+}
+
+/// Checks that the number in `field` is `allowed`.
+pub(super) fn number<T: PartialOrd + std::fmt::Display>(
+    field: &'static str,
+    value: T,
+    allowed: std::ops::RangeInclusive<T>,
+) -> Result<T> {
+    if allowed.contains(&value) {
+        return Ok(value);
+    }
+    let message =
+        format!("{field} is {value}; it must be from {} to {}", allowed.start(), allowed.end());
+    Err(Error::new(Reason::InvalidRequest, message).with("field", field))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

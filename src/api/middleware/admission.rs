@@ -245,7 +245,13 @@ impl BudgetClass {
         if is_service_path(path) || path.starts_with("/api/") {
             let class = Rpc::from_path(path).map(Rpc::class);
             return Some(match path {
-                SESSION | PIPELINE | MULTIPLEX | paths::WATCH | paths::POLL => Self::Uncounted,
+                SESSION
+                | PIPELINE
+                | MULTIPLEX
+                | paths::WATCH
+                | paths::POLL
+                | paths::CLAIM_JOBS
+                | paths::READ_FEED => Self::Uncounted,
                 _ if class == Some(OperationClass::Waiting) => Self::Uncounted,
                 _ if paths::is_for_admins(path) => Self::Administration,
                 _ => Self::Counted,

@@ -179,6 +179,8 @@ pub(super) fn admin_operation(method: &Method, path: &str) -> Option<&'static st
         "/kvstore.v1.HistoryService/PurgeHistory" | "/api/v1/history/purge" => Some("PurgeHistory"),
         "/kvstore.v1.UsageService/SetQuota" | "/api/v1/quotas/set" => Some("SetQuota"),
         "/kvstore.v1.UsageService/DeleteQuota" | "/api/v1/quotas/delete" => Some("DeleteQuota"),
+        "/kvstore.v1.FeedService/CreateFeed" | "/api/v1/feeds/create" => Some("CreateFeed"),
+        "/kvstore.v1.FeedService/DeleteFeed" | "/api/v1/feeds/delete" => Some("DeleteFeed"),
         _ if method == Method::POST && paths::is_of_indexes(path) => Some("CreateIndex"),
         _ if method == Method::DELETE && paths::is_of_indexes(path) => Some("DropIndex"),
         _ => None,

@@ -35,6 +35,10 @@ pub(crate) const WATCH: &str = "/api/v1/watch";
 /// The endpoint that long-polls for key changes.
 pub const POLL: &str = "/api/v1/poll";
 
+/// The long polls of queues and feeds.
+pub(crate) const CLAIM_JOBS: &str = "/api/v1/queues/claim";
+pub(crate) const READ_FEED: &str = "/api/v1/feeds/read";
+
 /// What a request's method and path refer to.
 #[derive(Debug)]
 pub(super) enum Target<'a> {
@@ -161,7 +165,13 @@ pub(crate) fn is_for_admins(path: &str) -> bool {
 /// True if the path addresses one or more keys.
 pub(super) fn is_of_keys(path: &str) -> bool {
     let others = ["/api/v1/ring", "/api/v1/whoami", WATCH, POLL];
-    !others.contains(&path) && !is_of_leases(path) && !is_of_indexes(path) && !is_for_admins(path)
+    let is_of = |root| below(path, root).is_some();
+    !others.contains(&path)
+        && !is_of("/api/v1/queues")
+        && !is_of("/api/v1/feeds")
+        && !is_of_leases(path)
+        && !is_of_indexes(path)
+        && !is_for_admins(path)
 }
 
 /// Returns the HTTP methods that `path` supports, as the value of an `Allow` header.

@@ -7,6 +7,8 @@
 
 use kvstore_storage::engine::KeyRange;
 
+use crate::types::FEEDS_ROOT;
+
 /// A set of keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Keys {
@@ -27,6 +29,19 @@ impl Interval {
         Self { start: prefix.as_bytes().into(), end: successor(prefix.as_bytes()) }
     }
 
+    /// Returns the intervals of `prefix`, without the keys of feeds unless the prefix is empty.
+    fn granted_by(prefix: &str) -> Vec<Self> {
+        let (own, feeds) = (Self::of_prefix(prefix), Self::of_prefix(FEEDS_ROOT));
+        if prefix.starts_with(FEEDS_ROOT) {
+            Vec::new()
+        } else if prefix.is_empty() || !FEEDS_ROOT.starts_with(prefix) {
+            vec![own]
+        } else {
+            let after = Self { start: feeds.end.expect("text has no byte 0xff"), end: own.end };
+            vec![Self { start: own.start, end: Some(feeds.start) }, after]
+        }
+    }
+
     fn covers(&self, range: KeyRange<'_>) -> bool {
         *self.start <= *range.start
             && match (&self.end, range.end) {
@@ -39,13 +54,13 @@ impl Interval {
 
 impl Keys {
     /// Creates the set of keys that start with any of `prefixes`. The empty prefix matches all
-    /// keys.
+    /// keys. No other prefix matches the keys of feeds, because those have copies of any other keys.
     pub fn below<'a>(prefixes: impl IntoIterator<Item = &'a str>) -> Self {
         let mut prefixes: Vec<String> = prefixes.into_iter().map(str::to_owned).collect();
         prefixes.sort_unstable();
         // Drop prefixes that a shorter prefix already covers.
         prefixes.dedup_by(|next, before| next.starts_with(&**before));
-        let intervals = prefixes.iter().map(|prefix| Interval::of_prefix(prefix));
+        let intervals = prefixes.iter().flat_map(|prefix| Interval::granted_by(prefix));
         let mut merged: Vec<Interval> = Vec::new();
         for next in intervals {
             match merged.last_mut() {
@@ -142,6 +157,17 @@ mod tests {
         assert!(!keys.covers(KeyRange::new(b"a", Some(b"d"))) && !keys.contains(b"c"));
         assert!(Keys::below([""]).covers(KeyRange::ALL));
         assert!(!Keys::below(["a"]).covers(KeyRange::new(b"a", None)), "no end is the last key");
+    }
+
+    #[test]
+    fn only_the_empty_prefix_reaches_the_keys_of_feeds() {
+        for prefix in [".", ".feeds", ".feeds/", ".feeds/chunks/"] {
+            assert!(!Keys::below([prefix]).contains(b".feeds/chunks/a/1"), "{prefix}");
+        }
+        assert!(
+            [&b".a"[..], b".feeds", b".feeds0"].iter().all(|it| Keys::below(["."]).contains(it))
+        );
+        assert!(Keys::below([""]).contains(b".feeds/chunks/a/1"));
     }
 
     #[test]

@@ -39,6 +39,10 @@ pub enum Capability {
     FieldAdds,
     /// A put or delete may have a sequenced request id.
     SequencedIds,
+    /// Feeds, which need the markers of cross-shard transactions and leaders that retain their changes.
+    Feeds,
+    /// Queues, whose nodes ask each other for due jobs.
+    Queues,
 }
 
 impl Capability {
@@ -52,7 +56,9 @@ impl Capability {
             | Self::AtomicReads
             | Self::InferredTimes
             | Self::FieldAdds
-            | Self::SequencedIds => 8,
+            | Self::SequencedIds
+            | Self::Feeds
+            | Self::Queues => 8,
         }
     }
 }

@@ -212,9 +212,8 @@ impl Inbound {
             Some(AskKind::Observe) => delegate(handlers.map(|it| &it.observe), payload),
             Some(AskKind::Inspect) => delegate(handlers.map(|it| &it.inspect), payload),
             // A one-byte request that has trailing bytes counts as unknown.
-            Some(AskKind::Read | AskKind::ReplicaSize | AskKind::DiskFull) | None => {
-                delegate(handlers.map(|it| &it.read), payload)
-            }
+            Some(AskKind::Read | AskKind::JobOffers | AskKind::ReplicaSize | AskKind::DiskFull)
+            | None => delegate(handlers.map(|it| &it.read), payload),
         }
     }
 

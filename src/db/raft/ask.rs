@@ -27,6 +27,7 @@ pub enum AskKind {
     RetiredLog = 44,
     RetiredLogInventory = 45,
     TenantReport = 51,
+    JobOffers = 52,
 }
 
 impl AskKind {
@@ -57,6 +58,7 @@ impl AskKind {
             Self::RetiredLog,
             Self::RetiredLogInventory,
             Self::TenantReport,
+            Self::JobOffers,
         ];
         all.into_iter().find(|kind| *kind as u8 == first)
     }
@@ -92,6 +94,7 @@ mod tests {
             (44, AskKind::RetiredLog),
             (45, AskKind::RetiredLogInventory),
             (51, AskKind::TenantReport),
+            (52, AskKind::JobOffers),
         ] {
             assert_eq!(AskKind::of(&[byte, 0]), Some(kind));
         }

@@ -12,15 +12,17 @@ use kvstore_core::command::Attribution;
 
 use super::cover::CoverCache;
 use super::etcd::CountCache;
+use super::feeds::FeedSurvey;
 use super::index_statistics::IndexUses;
 use super::leases::shares::CensusCache;
+use super::queues::QueueState;
 use super::request_ids::RequestIds;
 use super::snapshot::SnapshotState;
 use super::txn::TxnState;
 use super::watch::Hub;
 use super::{
-    Catalogs, Etcd, Indexes, KeyHistory, Layouts, Leases, Snapshots, Statistics, Transactions,
-    UsageReports, Watches,
+    Catalogs, Etcd, Feeds, Indexes, KeyHistory, Layouts, Leases, Queues, Snapshots, Statistics,
+    Transactions, UsageReports, Watches,
 };
 use crate::budget::Account;
 use crate::raft::state::count::ScanPacer;
@@ -43,6 +45,8 @@ pub struct Router {
     index_uses: Arc<IndexUses>,
     lease_censuses: Arc<CensusCache>,
     history_closed_at: Arc<AtomicU64>,
+    feed_survey: Arc<FeedSurvey>,
+    queues: Arc<QueueState>,
     /// The client's memory budget account, for background work; see [`Self::charging`].
     pub(super) account: Option<Arc<Account>>,
     /// The author of this router's writes; see [`Self::attributed`].
@@ -98,6 +102,8 @@ impl Router {
             index_uses: Arc::default(),
             history_closed_at: Arc::default(),
             lease_censuses: Arc::default(),
+            feed_survey: Arc::default(),
+            queues: Arc::default(),
             account: None,
             attribution: None,
         }
@@ -109,6 +115,14 @@ impl Router {
 
     pub fn etcd(&self) -> Etcd<'_> {
         Etcd::new(self, &self.etcd_counts)
+    }
+
+    pub fn feeds(&self) -> Feeds<'_> {
+        Feeds::new(self, &self.feed_survey)
+    }
+
+    pub fn queues(&self) -> Queues<'_> {
+        Queues::new(self, &self.queues)
     }
 
     pub fn indexes(&self) -> Indexes<'_> {

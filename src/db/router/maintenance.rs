@@ -1,5 +1,5 @@
 //! Background tasks of a node's shards: key and lease expiry, change log retention, index builds,
-//! key history, and orphaned transactions. The server and the simulation run the same tasks.
+//! key history, orphaned transactions, feeds and queues. The server and the simulation run the same tasks.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -12,7 +12,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::Router;
 pub use super::catalogs::maintain_catalogs;
+use super::feeds::maintain_feeds;
 pub use super::leases::timers::maintain_leases;
+use super::queues::maintain_queues;
 use crate::node::Node;
 use crate::shard::{ChangeLogLimits, Shard};
 
@@ -37,7 +39,7 @@ pub fn all_tasks(
     limits: Box<dyn Fn() -> ChangeLogLimits + Send + Sync>,
     metrics: Arc<Metrics>,
     stopping: &CancellationToken,
-) -> [BoxFuture<'static, ()>; 5] {
+) -> [BoxFuture<'static, ()>; 7] {
     let cell = Arc::clone(node);
     let has_version = move || cell.get().is_some_and(|node| node.active_version().is_some());
     let cell = Arc::clone(node);
@@ -49,6 +51,8 @@ pub fn all_tasks(
         Box::pin(maintain_leases(router.clone(), stopping.clone())),
         Box::pin(advance_clocks(router.clone(), stopping.clone())),
         Box::pin(resolve_orphaned_transactions(router.clone(), stopping.clone())),
+        Box::pin(maintain_feeds(router.clone(), stopping.clone())),
+        Box::pin(maintain_queues(router.clone(), stopping.clone())),
     ]
 }
 
@@ -91,7 +95,9 @@ pub async fn maintain_change_logs(
         let led = router.live_shards().filter(|shard| {
             shard.route().local_replica().is_some_and(|replica| replica.is_leader())
         });
-        let kept = join_all(led.map(|shard| shard.keep_history(limits())));
+        let kept = join_all(led.map(|shard| {
+            shard.keep_history(limits(), Box::pin(router.feeds().first_needed(shard.id())))
+        }));
         // Only log these errors, because clients' writes already report a full queue or a failed
         // disk. The next tick retries.
         for error in stopping.run_until_cancelled(kept).await.into_iter().flatten() {

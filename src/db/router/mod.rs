@@ -25,6 +25,7 @@ pub(crate) mod delete_range;
 pub(crate) mod direct_page;
 mod encoded_items;
 pub(crate) mod etcd;
+mod feeds;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 mod gather;
@@ -41,8 +42,10 @@ mod ordered;
 mod page_tokens;
 mod plan;
 pub(crate) mod query;
+mod queues;
 pub(crate) mod quotas;
 pub(crate) mod reads;
+mod records;
 pub mod remote;
 pub(crate) mod remote_server;
 mod request_ids;
@@ -77,6 +80,7 @@ pub use self::catalogs::Catalogs;
 pub use self::components::Router;
 pub(crate) use self::etcd::EtcdResult;
 pub use self::etcd::{Etcd, EtcdFailure, RangeReader, ReplicaHash, RevisionBounds};
+pub use self::feeds::{FEED_BATCH_BYTES, FeedDefinition, FeedRead, Feeds, StoredFeed};
 pub use self::get::SizedRead;
 pub use self::index_statistics::IndexStatistics;
 pub use self::indexes::{IndexProgress, Indexes};
@@ -89,7 +93,11 @@ pub use self::leases::shares::LeaseLimit;
 pub use self::merge::{ReadItem, ReadPage};
 pub use self::page_tokens::{PageTokens, TokenLayout};
 pub use self::query::{PageLimits, Query};
+pub use self::queues::{
+    Claim, ENVELOPE_BYTES, JobId, NewJob, Offer, QUEUES_ROOT, Queues, queue_prefix,
+};
 pub use self::quotas::reads::{ListedTenant, TenantPage};
+pub use self::records::Name;
 pub use self::remote::ShardStatistics;
 pub use self::remote_server::RemoteReadServer;
 pub use self::select::ScanReport;

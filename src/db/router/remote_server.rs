@@ -5,7 +5,7 @@
 //! reserves its estimated response size (`size_bytes`), and waits until its deadline if the budget
 //! is exhausted.
 //!
-//! Called by `node` for each incoming read request.
+//! Called by `node` for each incoming read request, and for the offers of jobs (`queues/forwarding.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,7 @@ use super::Router;
 use super::gather::RESPONSE_BYTES_MAX;
 use super::merge::is_short;
 use super::remote::{ReadRequest, ReadResponse, RemoteRead, Step, encode_response};
+use crate::raft::ask::AskKind;
 use crate::shard::export;
 use crate::shard::lease_census::OWNERS_MAX;
 use crate::shard::leases::{LISTED_BYTES, LeaseQuery};
@@ -76,6 +77,10 @@ impl RequestHandler for RemoteReadServer {
     fn answer(&self, _: &NodeName, question: Bytes) -> BoxFuture<'static, Bytes> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move {
+            if AskKind::of(&question) == Some(AskKind::JobOffers) {
+                return Box::pin(inner.router.queues().respond_with_offers(&question)).await;
+            }
+
             let answer = encode_response(&inner.answer(&question).await);
             if answer.len() <= RESPONSE_BYTES_MAX {
                 return answer;

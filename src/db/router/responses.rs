@@ -7,6 +7,7 @@ use kvstore_core::types::{LeaseId, Value};
 use kvstore_net::proto::v1::{self, ScanResponse, item, scan_response};
 
 use super::{ReadItem, ShardStatistics};
+use crate::state_machine::{Event, EventKind};
 
 /// Converts stored JSON text to a string, replacing invalid UTF-8 with U+FFFD.
 fn lossy_text(text: bytes::Bytes) -> String {
@@ -52,6 +53,27 @@ impl From<ShardStatistics> for v1::ShardStats {
             writes: figures.writes as f64,
             reads: figures.reads as f64,
             exact: false,
+        }
+    }
+}
+
+impl Event {
+    /// Converts a change into the form in which clients receive it.
+    pub fn into_item(self) -> (v1::EventKind, ReadItem) {
+        let Self { key, version, kind } = self;
+        let item = ReadItem { key, value: None, version, ttl_seconds: None, lease: None };
+        let seconds = |millis: u64| u32::try_from(millis.div_ceil(1_000)).unwrap_or(u32::MAX);
+
+        match kind {
+            EventKind::Put { value, lives_ms } => {
+                let ttl_seconds = lives_ms.map(seconds);
+                (v1::EventKind::Put, ReadItem { value: Some(value), ttl_seconds, ..item })
+            }
+            EventKind::PutLeased { value, lease } => {
+                (v1::EventKind::Put, ReadItem { value: Some(value), lease: Some(lease), ..item })
+            }
+            EventKind::Deleted => (v1::EventKind::Deleted, item),
+            EventKind::Expired => (v1::EventKind::Expired, item),
         }
     }
 }

@@ -30,6 +30,9 @@ const SLACK: u32 = 8;
 /// While disk space is low, the size limit is divided by this number.
 const LOW_SPACE_DIVISOR: u64 = 8;
 
+/// For a feed that has not copied its changes yet, the change log may grow to this multiple of its size.
+const PINNED_FACTOR: u64 = 4;
+
 /// In etcd mode, compacted changes are retained this long, because native watchers and continuous
 /// backup may not have read them yet.
 const COMPACTED_KEPT: Duration = Duration::from_mins(10);
@@ -45,11 +48,16 @@ pub struct ChangeLogLimits {
 
 impl Shard {
     /// Starts, backfills or trims the change log as needed, if this node leads the shard.
+    /// `first_needed` yields the first change that a feed still needs, and runs only before a trim.
     ///
     /// # Errors
     ///
     /// Read and write errors. The next call retries.
-    pub async fn keep_history(&self, limits: ChangeLogLimits) -> Result<()> {
+    pub async fn keep_history(
+        &self,
+        limits: ChangeLogLimits,
+        first_needed: impl Future<Output = Option<u64>>,
+    ) -> Result<()> {
         let replica = self.route.local_replica().filter(|replica| replica.is_leader());
         let Some(replica) = replica else { return Ok(()) };
         match replica.state().history() {
@@ -65,20 +73,35 @@ impl Shard {
             {
                 self.change_history(ChangeLogUpdate::default()).await
             }
-            Some(marks) => {
-                let now = replica.now();
-                let cut = if replica.must_shorten_change_log() { cut_for_low_space } else { cut };
-                let cut = replica.state().with_engine(|engine| cut(engine, &marks, now, limits));
-                match cut? {
-                    Some(from) => {
-                        let step =
-                            ChangeLogUpdate { from, is_whole: true, ..ChangeLogUpdate::default() };
-                        self.change_history(step).await
-                    }
-                    None => Ok(()),
-                }
-            }
+            Some(marks) => self.trim(&replica, &marks, limits, first_needed).await,
         }
+    }
+
+    async fn trim(
+        &self,
+        replica: &Replica,
+        bounds: &ChangeLogBounds,
+        limits: ChangeLogLimits,
+        first_needed: impl Future<Output = Option<u64>>,
+    ) -> Result<()> {
+        let is_low = replica.must_shorten_change_log();
+        let cut = |limits| {
+            let cut = if is_low { cut_for_low_space } else { cut };
+            replica.state().with_engine(|engine| cut(engine, bounds, replica.now(), limits))
+        };
+        let Some(mut from) = cut(limits)? else { return Ok(()) };
+
+        if !is_low && let Some(needed) = first_needed.await.filter(|needed| *needed < from) {
+            let bytes = limits.bytes.saturating_mul(PINNED_FACTOR);
+            let oversized = cut(ChangeLogLimits { time: Duration::from_hours(24 * 365), bytes })?;
+            from = needed.max(oversized.unwrap_or(0));
+        }
+
+        if from > bounds.first {
+            let step = ChangeLogUpdate { from, is_whole: true, ..ChangeLogUpdate::default() };
+            self.change_history(step).await?;
+        }
+        Ok(())
     }
 
     /// Trims the history of etcd mode. Each command does a bounded part of the work.

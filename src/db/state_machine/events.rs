@@ -318,6 +318,11 @@ impl<'a> EncodedEvent<'a> {
     }
 }
 
+/// Returns the shard's clock at the change in `row`.
+pub(crate) fn change_time(row: &[u8]) -> Option<Timestamp> {
+    Header::decode(row).map(|header| header.clock)
+}
+
 /// True if a change row has no events, so that its readers must reread the shard's state.
 pub(crate) const fn is_resync_marker(row: &[u8]) -> bool {
     row.len() == HEADER_BYTES

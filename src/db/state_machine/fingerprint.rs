@@ -24,6 +24,7 @@ const DELETE_MANY: u8 = 9;
 const TXN_STEP: u8 = 8;
 const LEASE: u8 = 11;
 const ROLLBACK: u8 = 20;
+const TXN_WITH_JOBS: u8 = 21;
 
 const JSON: u8 = 1;
 const RAW: u8 = 2;
@@ -81,6 +82,11 @@ impl Fingerprint {
     /// The fingerprint of [`Change::Txn`].
     pub(crate) fn of_txn(txn: &Txn) -> Self {
         Self::new(TXN, xxh3_128(&txn.fingerprint_input()), None, None)
+    }
+
+    /// The fingerprint of a transaction with placeholders for jobs, given the jobs' encoded options.
+    pub(crate) fn of_txn_with_jobs(txn: &Txn, options: &[u8]) -> Self {
+        Self::new(TXN_WITH_JOBS, xxh3_128(&[&Self::of_txn(txn).0, options].concat()), None, None)
     }
 
     /// The fingerprint of a rollback, given its encoded steps.

@@ -69,7 +69,9 @@ pub use self::entry_limit::EntryLimit;
 pub(crate) use self::entry_limit::write_too_large;
 use self::etcd::RevisionWriter;
 pub use self::events::{Event, EventKind, decode_events};
-pub(crate) use self::events::{TxnMarker, changed_keys, decode_marker, is_resync_marker};
+pub(crate) use self::events::{
+    TxnMarker, change_time, changed_keys, decode_marker, is_resync_marker,
+};
 pub use self::fingerprint::Fingerprint;
 pub(crate) use self::held_expiry::expired_rows;
 use self::indexes::IndexWork;

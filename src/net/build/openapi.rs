@@ -12,13 +12,15 @@ use serde_json::{Map, Value, json};
 use crate::PACKAGES;
 
 /// The services whose methods have REST routes.
-const SERVICES: [&str; 8] = [
+const SERVICES: [&str; 10] = [
     "KvService",
     "QueryService",
     "AggregationService",
     "UsageService",
     "HistoryService",
     "PastStateService",
+    "QueueService",
+    "FeedService",
     "AdminService",
     "SecurityService",
 ];

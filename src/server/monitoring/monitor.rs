@@ -6,6 +6,7 @@
 
 mod alarm_events;
 mod disk;
+mod feeds;
 mod leaderless;
 mod leases;
 mod links;
@@ -96,6 +97,7 @@ impl Monitor {
         metrics: &Arc<Metrics>,
     ) -> Self {
         expose_alarms(&components.observer, health, metrics);
+        feeds::expose(components.router.clone(), metrics);
         links::expose(Arc::clone(components), metrics);
         node_health::expose(Arc::clone(components), metrics);
         quotas::expose(Arc::clone(components), metrics);
@@ -252,6 +254,7 @@ impl Monitor {
             tls.describe(&mut signals);
         }
         (self.secrets)(&mut signals);
+        feeds::describe(&self.components.router, &mut signals);
 
         let Some(node) = self.components.node() else { return (signals, 0) };
         signals.damaged = node.corruption.damage();

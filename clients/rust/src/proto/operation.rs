@@ -4,7 +4,8 @@ use super::v1::Operation;
 use super::v1::operation::Kind;
 
 impl Operation {
-    /// Returns the key that the operation reads or writes, or `None` if the operation is empty.
+    /// Returns the key that the operation reads or writes, or `None` if the operation is empty. For an
+    /// enqueue it returns the queue, and for a finish the claim, because the server chooses a job's key.
     pub fn key(&self) -> Option<&str> {
         Some(match self.kind.as_ref()? {
             Kind::Put(put) => &put.key,
@@ -13,6 +14,8 @@ impl Operation {
             Kind::Add(add) => &add.key,
             Kind::Patch(patch) => &patch.key,
             Kind::Touch(touch) => &touch.key,
+            Kind::Enqueue(enqueue) => &enqueue.queue,
+            Kind::Finish(finish) => &finish.claim,
         })
     }
 }

@@ -7,7 +7,7 @@ use kvstore_core::error::{Error, Reason, Result};
 use kvstore_db::budget::Account;
 use kvstore_db::raft::blocking::compute;
 use kvstore_db::router::{ReadItem, Selection, WatchMessage, WatchUpdate};
-use kvstore_db::state_machine::{Event as Change, EventKind as ChangeKind};
+use kvstore_db::state_machine::Event as Change;
 use kvstore_net::proto::v1::{self, Event, EventKind, WatchResponse};
 
 use super::MESSAGE_BYTES;
@@ -72,27 +72,24 @@ impl EventFormat {
 
     /// Converts a change into an event.
     fn event(&self, change: Change) -> Event {
-        let Change { key, version, kind } = change;
-        let mut item = ReadItem { key, value: None, version, ttl_seconds: None, lease: None };
+        let (kind, mut item) = change.into_item();
         let event =
             |kind: EventKind, item: ReadItem| Event { kind: kind.into(), item: Some(item.into()) };
-        let (value, lives_ms, lease) = match kind {
-            ChangeKind::Put { value, lives_ms } => (value, lives_ms, None),
-            ChangeKind::PutLeased { value, lease } => (value, None, Some(lease)),
-            ChangeKind::Deleted => return event(EventKind::Deleted, item),
-            ChangeKind::Expired => return event(EventKind::Expired, item),
-        };
+        let Some(value) = item.value.take() else { return event(kind, item) };
+
         item.value = match &self.selection {
             // The change log lacks the previous value, so the client may or may not have the key.
             Some(selection) if !selection.matches(&value) => {
-                return event(EventKind::Unmatched, item);
+                return event(
+                    EventKind::Unmatched,
+                    ReadItem { ttl_seconds: None, lease: None, ..item },
+                );
             }
             _ if self.keys_only => None,
             Some(selection) => Some(selection.project(value)),
             None => Some(value),
         };
-        let seconds = |millis: u64| u32::try_from(millis.div_ceil(1_000)).unwrap_or(u32::MAX);
-        event(EventKind::Put, ReadItem { ttl_seconds: lives_ms.map(seconds), lease, ..item })
+        event(kind, item)
     }
 }
 
@@ -138,6 +135,7 @@ fn stored(item: ReadItem) -> Event {
 mod tests {
     use kvstore_core::types::{Key, Value, Version};
     use kvstore_db::budget::testing::{expensive_document, field_test, seeds};
+    use kvstore_db::state_machine::EventKind as ChangeKind;
     use kvstore_json::Pointer;
     use rand::rngs::StdRng;
     use rand::{RngExt as _, SeedableRng as _};

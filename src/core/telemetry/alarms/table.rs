@@ -88,6 +88,10 @@ pub struct AlarmSignals {
     pub degraded: Vec<String>,
     /// The shard with the most leases: their number, and a description.
     pub leases: Option<(u64, String)>,
+    /// The feeds that have dropped changes, if this node runs the spoolers.
+    pub stopped_feeds: Vec<String>,
+    /// The feeds whose lag has reached 80 % of a limit, likewise.
+    pub lagging_feeds: Vec<String>,
     /// A description of the delay, if this node writes the restore points and they are overdue.
     pub restore_points: Option<String>,
     /// A description of a copy of this cluster that writes restore points to the same target.
@@ -407,6 +411,26 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
             (*count >= LEASES_MAX[usize::from(is_raised)]).then(|| text.clone())
         },
         remedy: "if a client leaks leases, stop it and run kvstore lease revoke --owner NAME, which also deletes their keys",
+    },
+    AlarmDefinition {
+        name: "feed_lagging",
+        description: "A feed's unacknowledged changes have reached 80 % of its time or size limit.",
+        severity: Warn,
+        after: Duration::ZERO,
+        condition: |inputs, _| {
+            Some(format!("feeds near their limits: {}", list_names(&inputs.lagging_feeds)?))
+        },
+        remedy: "start or speed up the consumer; kvstore feed list shows the lag",
+    },
+    AlarmDefinition {
+        name: "feed_stopped",
+        description: "A feed has dropped changes, and its consumer has not returned for the reset.",
+        severity: Warn,
+        after: Duration::ZERO,
+        condition: |inputs, _| {
+            Some(format!("feeds that have dropped changes: {}", list_names(&inputs.stopped_feeds)?))
+        },
+        remedy: "kvstore feed list shows the cause; start the consumer, or delete the feed",
     },
     AlarmDefinition {
         name: "restore_point_late",

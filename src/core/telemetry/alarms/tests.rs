@@ -141,6 +141,16 @@ fn alarm_cases() -> Vec<(&'static str, &'static str, AlarmSignals)> {
             healthy_except(|it| it.leases = Some((80_000, "shard-3 has 80000 leases".to_owned()))),
         ),
         (
+            "feed_lagging",
+            "limits: orders",
+            healthy_except(|it| it.lagging_feeds = vec!["orders".to_owned()]),
+        ),
+        (
+            "feed_stopped",
+            "changes: orders",
+            healthy_except(|it| it.stopped_feeds = vec!["orders".to_owned()]),
+        ),
+        (
             "restore_point_late",
             "no such bucket",
             healthy_except(|it| it.restore_points = Some("no such bucket".to_owned())),

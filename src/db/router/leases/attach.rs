@@ -72,7 +72,13 @@ impl Leases<'_> {
         self.router.transactions().txn_in(slices, txn, request_id, deadline)?.await
     }
 
-    async fn verify_leases(self, slices: ShardMap, txn: &mut Txn, deadline: Instant) -> Result<()> {
+    /// Marks the puts of `txn` whose leases are live in other shards of `slices`.
+    pub(in crate::router) async fn verify_leases(
+        self,
+        slices: ShardMap,
+        txn: &mut Txn,
+        deadline: Instant,
+    ) -> Result<()> {
         let mut ids = BTreeSet::new();
         for (key, lease) in txn.leases() {
             if is_foreign(slices, key, lease.id) {

@@ -131,7 +131,7 @@ pub(super) struct TxnRequest {
     /// with a request id. If one shard owned all the keys before a split or a restore, an earlier
     /// attempt may have recorded the request id with this fingerprint.
     pub(super) batch_fingerprint: Option<Fingerprint>,
-    /// The layout for which the transaction's leases were verified, if it has any. It runs in no other.
+    /// The layout for which the transaction's leases were verified or its jobs placed. It runs in no other.
     pub(super) verified_in: Option<ShardMap>,
 }
 

@@ -188,6 +188,21 @@ impl<'a> Transactions<'a> {
         self.coordinate(request, deadline)
     }
 
+    /// As [`Self::coordinate_as`], but only in the layout `slices`, for which `txn` was prepared.
+    pub(super) fn coordinate_in(
+        self,
+        slices: ShardMap,
+        txn: Txn,
+        fingerprint: Fingerprint,
+        request_id: Option<RequestId>,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<TxnOutcome>> + use<> {
+        let verified_in = Some(slices);
+        let request =
+            TxnRequest { txn, fingerprint, request_id, batch_fingerprint: None, verified_in };
+        self.coordinate(request, deadline)
+    }
+
     /// Starts the coordinator of a cross-shard transaction.
     fn coordinate(
         self,

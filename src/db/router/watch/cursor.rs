@@ -4,11 +4,15 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use kvstore_core::error::Result;
 use kvstore_core::types::ShardId;
+use tokio::time::Instant;
 
+use super::Filter;
 use super::feed::{Change, Feed};
 use super::merge::TxnSearch;
 use super::position::Position;
+use crate::router::Router;
 use crate::router::shard_map::ShardMap;
 
 /// A watcher's position in one shard's change log.
@@ -44,6 +48,18 @@ pub(super) struct Milestone {
 }
 
 impl Milestone {
+    /// Returns the current ends of the change logs that `filter` needs.
+    pub(super) async fn now(router: &Router, filter: &Filter, deadline: Instant) -> Result<Self> {
+        let ends = |slices| async move {
+            let shards: Vec<_> = filter.shards(slices).into_iter().collect();
+            Ok(Self {
+                slices,
+                next: router.watches().next_changes(slices, &shards, deadline).await?,
+            })
+        };
+        router.across_switches(ends).await
+    }
+
     /// Clears `pending` if the `cursors` in `slices` have reached it. Returns true if it is clear.
     pub(super) fn pass(
         pending: &mut Option<Box<Self>>,

@@ -22,6 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::ShardId;
+use kvstore_storage::util::time::Timestamp;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 use tokio::sync::{Notify, Semaphore};
@@ -41,7 +42,7 @@ use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};
 use crate::state_machine::etcd::{EtcdEvent, decode_revision};
 use crate::state_machine::{
-    Changes, Event, TxnMarker, decode_events, decode_marker, is_resync_marker,
+    Changes, Event, TxnMarker, change_time, decode_events, decode_marker, is_resync_marker,
 };
 
 /// Total size of a node's buffers of recent changes, before scaling to the node's memory. It is
@@ -121,6 +122,8 @@ pub(super) struct Change {
     pub(super) is_reset: bool,
     /// The cross-shard transaction of which this change is a part.
     pub(super) txn: Option<TxnMarker>,
+    /// The shard's clock at the change.
+    pub(super) time: Timestamp,
     pub(super) bytes: usize,
     pub(super) checksum: NonZeroU32,
     pub(super) etcd: EtcdEvents,
@@ -464,7 +467,8 @@ impl Change {
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let etcd = EtcdEvents { row: row.clone(), decoded: OnceLock::new() };
         let txn = decode_marker(row);
-        Self { id, events, is_reset, txn, bytes: row.len(), checksum: checksum(row), etcd }
+        let time = change_time(row).unwrap_or_default();
+        Self { id, events, is_reset, txn, time, bytes: row.len(), checksum: checksum(row), etcd }
     }
 }
 

@@ -63,6 +63,20 @@ impl Filter {
         Self { ranges: vec![range], keys: Vec::new() }
     }
 
+    /// Creates a filter that matches the keys with `prefix`, except for those with `excluded`.
+    pub(in crate::router) fn of_prefix_except(prefix: &str, excluded: &str) -> Self {
+        let (start, end) = (prefix.as_bytes().to_vec(), beyond_prefix(prefix.as_bytes()));
+        let ranges = if prefix.starts_with(excluded) {
+            Vec::new()
+        } else if excluded.starts_with(prefix) {
+            let after = beyond_prefix(excluded.as_bytes()).expect("text has no byte 0xff");
+            vec![(start, Some(excluded.into())), (after, end)]
+        } else {
+            vec![(start, end)]
+        };
+        Self { ranges, keys: Vec::new() }
+    }
+
     /// Returns a prefix that all matching keys have.
     pub(super) fn common_prefix(&self) -> &[u8] {
         let (Some((start, _)), Some((_, Some(end)))) = (self.ranges.first(), self.ranges.last())

@@ -15,6 +15,7 @@
 //! | which watchers a change wakes | `index` |
 //! | positions in a change log, and rollback detection | `position` |
 //! | resume tokens | `token` |
+//! | what durable feeds and queues need of a watcher | `durable` |
 //! | messages that several watchers can share | `update` |
 //!
 //! # Rules
@@ -32,6 +33,7 @@
 //!   the data, or a resharding below cluster version 6.
 
 mod cursor;
+mod durable;
 pub(crate) mod etcd;
 mod feed;
 pub(crate) mod filter;
@@ -202,7 +204,7 @@ impl Watcher {
 
     /// True if all changes from before the start of the watch were delivered. A resumed watch delays
     /// its first empty message until then, because clients take that message to mean "up to date".
-    fn has_caught_up(&mut self) -> bool {
+    pub(super) fn has_caught_up(&mut self) -> bool {
         Milestone::pass(&mut self.initial_end, self.slices, &self.cursors)
     }
 

@@ -48,15 +48,7 @@ impl Watcher {
         let rest = resume_after.map(|last| query.after(last.as_bytes()));
 
         if rest.is_none() && self.state.len() == 1 && !injected_bugs::is(Bug::EarlyToken) {
-            let filter = &self.filter;
-            let end = router.across_switches(|slices| async move {
-                let shards: Vec<_> = filter.shards(slices).into_iter().collect();
-                Ok(Milestone {
-                    slices,
-                    next: router.watches().next_changes(slices, &shards, deadline).await?,
-                })
-            });
-            self.scan_end = Some(Box::new(end.await?));
+            self.scan_end = Some(Box::new(Milestone::now(router, &self.filter, deadline).await?));
         }
 
         self.token_due = Instant::now();

@@ -21,9 +21,9 @@ pub enum WatchUpdate {
 
 /// References to the changes that a message delivers, and its resume token.
 pub struct ChangeBatch {
-    filter: Arc<Filter>,
+    pub(super) filter: Arc<Filter>,
     /// The changes that have at least one matching event.
-    changes: ChangeList,
+    pub(super) changes: ChangeList,
     /// The number of matching events.
     pub events: usize,
     /// The size of the changes, including their events that do not match.
@@ -131,6 +131,7 @@ mod tests {
                 events: events.into(),
                 is_reset: false,
                 txn: None,
+                time: kvstore_storage::util::time::Timestamp::BEGINNING,
                 bytes: 1,
                 checksum,
                 etcd: EtcdEvents::default(),

@@ -59,7 +59,7 @@ fn keys_that_expire_leave_events_unless_replaced() {
     bench.run(put_for("old", "0", 4));
     bench.run(Change::History(ChangeLogUpdate::default()));
     assert_eq!(bench.read_handle().next_change(), 0, "the old key could expire without an event");
-    wait(bench.shard().keep_history(LIMITS)).expect("backfills the expiry index");
+    wait(bench.shard().keep_history(LIMITS, async { None })).expect("backfills the expiry index");
     for name in ["a", "b", "c", "d"] {
         bench.run(put_for(name, "1", 5));
     }
@@ -104,9 +104,28 @@ fn keys_that_expire_together_take_several_entries() {
 }
 
 #[test]
+fn feed_keeps_its_changes_up_to_four_times_the_size_limit() {
+    let bench = Bench::new();
+    let limits = ChangeLogLimits { bytes: 1_000, ..LIMITS };
+    let keep = || wait(bench.shard().keep_history(limits, async { Some(3) })).expect("is done");
+    let put = |count| (0..count).for_each(|_| drop(bench.put("a", &"3".repeat(100))));
+    keep();
+    keep();
+
+    put(20);
+    bench.clock.advance(Duration::from_hours(1));
+    keep();
+    assert!(changes(&bench, 2).is_none() && changes(&bench, 3).is_some());
+
+    put(20);
+    keep();
+    assert!(changes(&bench, 3).is_none() && changes(&bench, 15).is_some());
+}
+
+#[test]
 fn change_log_is_trimmed_by_age_and_by_size() {
     let bench = Bench::new();
-    let keep = |limits| wait(bench.shard().keep_history(limits)).expect("is done");
+    let keep = |limits| wait(bench.shard().keep_history(limits, async { None })).expect("is done");
     keep(LIMITS);
     keep(LIMITS);
     bench.put("a", "0");

@@ -218,13 +218,15 @@ async fn a_metric_is_summed_over_the_tags_that_match() {
         "baseUnit": "operations",
         "measurements": [{"statistic": "COUNT", "value": 3.0}],
         "availableTags": [{"tag": "op", "values": [
-            "aggregate", "batch_get", "batch_put", "count", "count_versions", "create_index", "delete",
+            "acknowledge_feed", "aggregate", "batch_get", "batch_put", "claim_jobs", "count",
+            "count_versions", "create_feed", "create_index", "delete", "delete_feed",
             "delete_quota", "delete_range", "disable_history", "drop_index", "enable_history",
-            "get", "get_activity", "get_lease", "get_usage", "get_version", "grant_lease",
-            "list_history_policies", "list_indexes", "list_leases", "list_quotas", "list_tenants",
-            "list_versions", "patch", "plan_rollback", "poll", "purge_history", "put", "query",
-            "range", "read_at", "renew_leases", "revoke_lease", "rollback", "scan", "set_quota", "stats",
-            "touch", "txn", "watch",
+            "fail_job", "get", "get_activity", "get_lease", "get_usage", "get_version",
+            "grant_lease", "list_feeds", "list_history_policies", "list_indexes", "list_leases",
+            "list_queues", "list_quotas", "list_tenants", "list_versions", "patch", "plan_rollback",
+            "poll", "purge_history", "put", "query", "range", "read_at", "read_feed",
+            "renew_claims", "renew_leases", "retry_dead_jobs", "revoke_lease", "rollback", "scan",
+            "set_quota", "stats", "touch", "txn", "watch",
         ]}],
     });
     assert_eq!((got.status, got.header("content-type"), got.json()), (200, V3, expected));
