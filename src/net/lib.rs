@@ -12,8 +12,8 @@ pub mod tls;
 
 pub use kvstore_client::Endpoint;
 pub use kvstore_client::raw::{
-    BackupFile, Client, Failure, Lease, Lock, LockWatch, Release, RollbackPlan, Scan, Watch,
-    connect,
+    BackupFile, Client, Failure, JobOutcome, Lease, Lock, LockWatch, Release, RollbackPlan, Scan,
+    Watch, WorkOptions, connect,
 };
 
 pub use self::channel::{ChannelClosed, KeepAlive, open, open_over, root};

@@ -54,6 +54,10 @@ pub enum ErrorKind {
     QuotaExceeded,
     /// A lock was lost during the work that it protects, so another holder may have run.
     LockLost,
+    /// A worker no longer has its job, or a consumer its feed. Nothing was written.
+    ClaimLost,
+    /// The feed does not exist.
+    FeedNotFound,
 }
 
 /// The final error of a call, after all retries.
@@ -147,6 +151,8 @@ impl From<Failure> for Error {
             (_, "FIELD_NOT_FOUND") => ErrorKind::FieldNotFound,
             (_, "LEASE_NOT_FOUND") => ErrorKind::LeaseNotFound,
             (_, "LOCK_LOST") => ErrorKind::LockLost,
+            (_, "CLAIM_LOST") => ErrorKind::ClaimLost,
+            (_, "FEED_NOT_FOUND") => ErrorKind::FeedNotFound,
             (_, "PATCH_FAILED") => ErrorKind::PatchFailed,
             (_, "CLIENT_CLOSED") => ErrorKind::Closed,
             _ if failure.is_unsupported() => ErrorKind::Unsupported,

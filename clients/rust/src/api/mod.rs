@@ -10,12 +10,14 @@ mod client;
 mod election;
 mod entry;
 mod error;
+mod feed;
 mod field;
 mod field_expression;
 mod finite;
 mod history_policy;
 mod hook;
 mod index;
+mod job;
 mod json_text;
 mod key_history;
 mod key_version;
@@ -28,6 +30,7 @@ mod past_read;
 mod patch;
 mod projection;
 mod query;
+mod queue;
 mod range;
 mod read_type;
 mod request;
@@ -42,6 +45,7 @@ mod transact_run;
 mod txn;
 mod update;
 mod watch;
+mod worker;
 
 pub use self::cache::Cache;
 pub use self::cache_callback::CacheChange;
@@ -50,9 +54,11 @@ pub use self::client::{Client, ClientBuilder};
 pub use self::election::Election;
 pub use self::entry::Entry;
 pub use self::error::{Error, ErrorKind, Result};
+pub use self::feed::{FeedBatch, FeedChange};
 pub use self::field::{Field, FieldTest, QueryTest};
 pub use self::field_expression::FieldExpression;
 pub use self::hook::CallTrace;
+pub use self::job::Job;
 pub use self::key_version::KeyVersion;
 pub use self::lease::Lease;
 pub use self::lease_calls::LeaseInfo;
@@ -68,8 +74,9 @@ pub use self::test_server::{TestServer, TestServerBuilder};
 pub use self::timestamp::Timestamp;
 pub use self::transact::Transaction;
 pub use self::txn::{OpResult, TxnResult};
+pub use self::worker::JobError;
 pub use crate::proto::v1::{
-    AggregateGroup, FieldTotals, HistoryOperation, HistoryPolicy, Index, RollbackStep,
+    AggregateGroup, Feed, FieldTotals, HistoryOperation, HistoryPolicy, Index, Queue, RollbackStep,
 };
 pub use crate::raw::RollbackPlan;
 
@@ -79,8 +86,10 @@ pub mod builders {
     pub use super::aggregate::Aggregate;
     pub use super::batch::{BatchGet, BatchPut};
     pub use super::cache::OpenCache;
+    pub use super::feed::{Consumer, CreateFeed};
     pub use super::history_policy::EnableHistory;
     pub use super::index::CreateIndex;
+    pub use super::job::EnqueueOp;
     pub use super::key_history::History;
     pub use super::keys::{Delete, Get, Put, Touch};
     pub use super::lease_calls::{GetLease, GrantLease, ListLeases};
@@ -89,9 +98,11 @@ pub mod builders {
     pub use super::past_read::RangeAt;
     pub use super::patch::Patch;
     pub use super::query::{Query, QueryCount};
+    pub use super::queue::{ClaimJobs, Enqueue};
     pub use super::range::{Count, DeleteRange, ListFolder, Range, Scan};
     pub use super::rollback::{ApplyRollback, Rollback};
     pub use super::session::OpenSession;
     pub use super::txn::Txn;
     pub use super::watch::Watch;
+    pub use super::worker::Worker;
 }

@@ -1,10 +1,12 @@
 //! The conditions and operations of a transaction.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
 
+use super::job::Progress;
 use super::request::{ArgumentError, encode, options, seconds, unchanged_version};
 use super::update::Written;
 use super::{Entry, FieldTest, Result};
@@ -89,11 +91,13 @@ pub struct Op {
     pub(super) kind: Result<Kind>,
     /// Present for a put of a serialized value, which an update may extend.
     pub(super) written: Option<Written>,
+    /// Present for the finish of a job, whose worker must learn of the commit.
+    pub(super) finishes: Option<Arc<Progress>>,
 }
 
 impl Op {
     pub(super) fn of(kind: Result<Kind>) -> Self {
-        Self { kind, written: None }
+        Self { kind, written: None, finishes: None }
     }
 
     /// Reads a key.
@@ -167,7 +171,10 @@ pub struct PutOp {
 
 impl From<PutOp> for Op {
     fn from(operation: PutOp) -> Self {
-        Self { kind: operation.error.or(Kind::Put(operation.message)), written: operation.written }
+        Self {
+            written: operation.written,
+            ..Self::of(operation.error.or(Kind::Put(operation.message)))
+        }
     }
 }
 

@@ -15,9 +15,10 @@ use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::job::EnqueueOp;
 use super::operation::WriteOp;
 use super::transact_run::Run;
-use super::{Client, Entry, Error, ErrorKind, Op, Result};
+use super::{Client, Entry, Error, ErrorKind, Job, Op, Result};
 use crate::proto::v1 as pb;
 
 /// The maximum delay after the first conflict. It doubles up to [`DELAY_MAX`].
@@ -90,6 +91,7 @@ impl Client {
             // caused the failure.
             if outcome.is_err() {
                 run.writes.clear();
+                run.jobs.clear();
             } else {
                 shared.reject_unfinished_tasks(deadline).await?;
             }
@@ -210,6 +212,25 @@ impl Transaction {
     pub fn delete(&self, key: impl Into<String>) -> Result<()> {
         self.update(|run| {
             run.delete(key.into());
+            Ok(())
+        })
+    }
+
+    /// Enqueues a job on commit, such as `Op::enqueue("receipts", &receipt)`.
+    pub fn enqueue(&self, job: EnqueueOp) -> Result<()> {
+        self.add_job_operation(job.into())
+    }
+
+    /// Finishes a job on commit. If its claim has ended, the transaction fails with
+    /// [`ClaimLost`](crate::ErrorKind::ClaimLost).
+    pub fn finish(&self, job: &Job) -> Result<()> {
+        self.add_job_operation(Op::finish(job))
+    }
+
+    fn add_job_operation(&self, operation: Op) -> Result<()> {
+        self.update(|run| {
+            operation.kind.as_ref().map_err(Error::clone)?;
+            run.jobs.push(operation);
             Ok(())
         })
     }

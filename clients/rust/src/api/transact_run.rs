@@ -6,6 +6,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::operation::PutOp;
+use super::txn::Txn;
 use super::{Client, Condition, Entry, Error, Op, Result};
 use crate::proto::v1 as pb;
 use crate::proto::v1::operation::Kind;
@@ -18,6 +19,8 @@ pub(super) struct Run {
     pub(super) writes: BTreeMap<String, Write>,
     /// The entry that the function has last read of each key, which a put updates.
     pub(super) bases: BTreeMap<String, Entry>,
+    /// The enqueues and finishes.
+    pub(super) jobs: Vec<Op>,
     pub(super) comment: Option<String>,
     pub(super) error: Option<Error>,
 }
@@ -116,7 +119,8 @@ impl Run {
         deadline: Instant,
     ) -> Result<Vec<String>> {
         // A single read is consistent without validation.
-        if self.writes.is_empty() && self.reads.len() < 2 && guard.is_none() {
+        if self.writes.is_empty() && self.jobs.is_empty() && self.reads.len() < 2 && guard.is_none()
+        {
             return Ok(Vec::new());
         }
         if Instant::now() >= deadline {
@@ -143,7 +147,7 @@ impl Run {
             };
         }
 
-        let result = txn.await?;
+        let result = self.jobs.into_iter().fold(txn, Txn::then).await?;
         if result.succeeded != result.failed_conditions.is_empty() {
             return Err(Error::unexpected("transaction response"));
         }

@@ -1,7 +1,10 @@
 //! Conditional transactions in one request.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use super::job::Progress;
 use super::request::{Call, awaitable, options};
 use super::update::Written;
 use super::{Client, Condition, Entry, Error, Op, Result};
@@ -31,6 +34,7 @@ impl Client {
             message: pb::TxnRequest::default(),
             unchanged: BTreeMap::new(),
             written: Vec::new(),
+            finishes: Vec::new(),
         }
     }
 }
@@ -45,6 +49,7 @@ pub struct Txn {
     unchanged: BTreeMap<String, Entry>,
     /// One element for each operation of `then`.
     written: Vec<Option<Written>>,
+    finishes: Vec<Arc<Progress>>,
 }
 
 awaitable!(Txn => TxnResult);
@@ -59,9 +64,10 @@ impl Txn {
 
     /// Adds an operation that runs if all conditions hold.
     pub fn then(mut self, operation: impl Into<Op>) -> Self {
-        let Op { kind, written } = operation.into();
+        let Op { kind, written, finishes } = operation.into();
         self.message.operations.push(pb::Operation { kind: self.call.check(kind) });
         self.written.push(written);
+        self.finishes.extend(finishes);
         self
     }
 
@@ -85,6 +91,10 @@ impl Txn {
         }
 
         let response = client.txn(self.message).await?;
+        for job in self.finishes.iter().filter(|_| response.succeeded) {
+            job.is_finished.store(true, Ordering::Release);
+        }
+
         Ok(TxnResult {
             succeeded: response.succeeded,
             failed_conditions: response.failed_conditions.iter().map(|&i| i as usize).collect(),
@@ -122,6 +132,10 @@ pub enum OpResult {
         /// The key's new version.
         version: u64,
     },
+    /// The id of an enqueued job.
+    JobId(String),
+    /// The result of a finish.
+    Finished,
 }
 
 impl OpResult {
@@ -133,6 +147,8 @@ impl OpResult {
             Kind::Delete(delete) => Self::Deleted(delete.deleted),
             Kind::Get(get) => Self::Entry(get.item.map(Entry::new)),
             Kind::Add(add) => Self::Sum { sum: add.sum, version: add.version },
+            Kind::Enqueue(job) => Self::JobId(job.id),
+            Kind::Finish(_) => Self::Finished,
         })
     }
 }

@@ -179,6 +179,7 @@ impl Failure {
                 | "FIELD_NOT_FOUND"
                 | "LEASE_NOT_FOUND"
                 | "PATCH_FAILED"
+                | "CLAIM_LOST"
         )
     }
 

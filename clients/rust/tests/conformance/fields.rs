@@ -114,6 +114,9 @@ macro_rules! with {
     (@ $s:ident $b:ident $name:ident Vec) => {
         with!(@each $b $name $s.optional::<Vec<String>>(stringify!($name)))
     };
+    (@ $s:ident $b:ident $name:ident seconds) => {
+        with!(@each $b $name $s.optional(stringify!($name)).map(std::time::Duration::from_secs))
+    };
     (@ $s:ident $b:ident $name:ident bool) => {
         if $s.optional(stringify!($name)) == Some(true) { $b.$name() } else { $b }
     };

@@ -58,7 +58,7 @@ pub(crate) async fn run(client: &Client, op: &str, step: &mut Fields) -> Result<
             Some(key) => json!({"purged": client.purge_history(key).await?}),
             None => json!({"purged": client.purge_history_prefix(step.text("prefix")).await?}),
         },
-        other => crate::programs::run(client, other, step).await?,
+        other => crate::jobs::run(client, other, step).await?,
     })
 }
 

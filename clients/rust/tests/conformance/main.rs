@@ -5,6 +5,7 @@
 
 mod fields;
 mod history;
+mod jobs;
 #[path = "../support/node.rs"]
 mod node;
 mod programs;
@@ -125,7 +126,7 @@ fn compare(expected: &Value, actual: &Value, saved: &mut Saved, path: &str) {
                 compare(expected, actual, saved, &format!("{path}[{index}]"));
             }
         }
-        (Value::Object(matchers), Value::Number(_)) => {
+        (Value::Object(matchers), Value::Number(_) | Value::String(_)) => {
             let number = |value: &Value| value.as_f64().expect("a number");
             for (matcher, operand) in matchers {
                 let earlier = || &saved[operand.as_str().expect("a name")];

@@ -227,6 +227,8 @@ async fn txn(client: &Client, step: &mut Fields) -> Result<Value> {
         OpResult::Deleted(deleted) => json!({"deleted": deleted}),
         OpResult::Entry(found) => found.map_or_else(missing, entry),
         OpResult::Sum { sum, version } => json!({"sum": sum, "version": version}),
+        OpResult::JobId(id) => json!({"id": id}),
+        OpResult::Finished => json!({}),
         unknown => panic!("unknown result {unknown:?}"),
     });
     Ok(json!({
@@ -254,8 +256,10 @@ fn condition(mut step: Fields) -> Condition {
 }
 
 fn operation(mut step: Fields) -> Op {
-    let key = step.text("key");
+    let key: String = step.optional("key").unwrap_or_default();
     match step.text("op").as_str() {
+        "enqueue" => crate::jobs::enqueue_operation(&mut step).into(),
+        "finish" => Op::finish_claim(step.text("claim")),
         "put" => {
             let put = match step.raw() {
                 Some(raw) => Op::put_raw(key, raw),

@@ -5,6 +5,7 @@ mod calls;
 mod certificates;
 mod frozen;
 mod hook;
+mod jobs;
 mod key_history;
 mod locks;
 mod mistakes;
