@@ -23,6 +23,7 @@ use kvstore_net::proto::admin::{
     ListNodesRequest, ListShardsRequest, Node, NodeHealth, ObserveRequest, ObserveResponse,
     StatusRequest,
 };
+use kvstore_net::proto::v1::{Feed, ListFeedsRequest};
 use kvstore_storage::util::time::{Clock as _, SystemClock};
 use kvstore_tools::args::{ConfigArgs, Connection};
 use kvstore_tools::error::{Error, Result};
@@ -33,7 +34,7 @@ use self::network::Network;
 use self::space::LargestFolders;
 use super::admin::{InspectArgs, cluster_health, request_health};
 use super::findings::Finding;
-use super::{pending_split, shard_count};
+use super::{feed, pending_split, shard_count};
 
 pub(super) const HELP: &str =
     "Collects alarms from all nodes, and checks their links to each other and to this machine. On a node's
@@ -54,6 +55,8 @@ const CLOCK_SKEW_MAX: f64 = 1.0;
 
 /// Timeout for the checks of this machine, whose disk may hang.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+const FEEDS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `kvstore doctor`.
 #[derive(clap::Args)]
@@ -123,6 +126,7 @@ impl Doctor {
         findings.extend(issuers::check(&look.connection));
         findings.extend(check_machine(config));
         let largest = LargestFolders::explain(&look.connection, &findings).await;
+        let feeds = list_feeds(&look.connection).await;
 
         if look.form.is_json() {
             output.json(&json!({
@@ -131,6 +135,7 @@ impl Doctor {
                 "findings": findings.iter().map(Finding::to_json).collect::<Vec<Value>>(),
                 "missingCopies": missing_copies.as_ref().map(MissingCopies::to_json),
                 "largestFolders": largest.to_json(),
+                "feeds": feeds.iter().map(feed::to_json).collect::<Vec<Value>>(),
                 "resharding": shard_count::resharding_to_json(&health),
                 "recommendation": shard_count::recommendation_to_json(&health),
             }))?;
@@ -144,6 +149,7 @@ impl Doctor {
             }
             lines.extend(missing_copies.as_ref().map(MissingCopies::notice));
             lines.extend(largest.lines);
+            lines.extend(feeds.iter().filter_map(feed::notice));
             if answered > 1 && !health.lag_checked {
                 lines.push(LAG_UNCHECKED.to_owned());
             }
@@ -154,6 +160,13 @@ impl Doctor {
 
         if findings.is_empty() { Ok(()) } else { Err(Error::AlreadyReported) }
     }
+}
+
+/// Returns the feeds, or none if the cluster cannot list them. Their problems also arrive as alarms.
+async fn list_feeds(connection: &Connection) -> Vec<Feed> {
+    let client = connection.client();
+    let listed = tokio::time::timeout(FEEDS_TIMEOUT, client.list_feeds(ListFeedsRequest {})).await;
+    listed.ok().and_then(Result::ok).map_or_default(|listed| listed.feeds)
 }
 
 /// Checks this machine on a detached thread, because a file system call cannot be cancelled.

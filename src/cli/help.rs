@@ -27,7 +27,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "quota",
         ],
     ),
-    ("Coordinate", &["lease", "lock"]),
+    ("Coordinate", &["lease", "lock", "queue", "feed"]),
     (
         "Monitor",
         &["status", "health", "top", "doctor", "events", "stats", "slow", "usage", "activity"],

@@ -24,6 +24,7 @@ mod doctor;
 mod encryption;
 mod etcd;
 mod events;
+mod feed;
 mod filter;
 mod findings;
 mod folder_usage;
@@ -38,6 +39,7 @@ mod lock;
 mod man;
 mod pending_split;
 mod query;
+mod queue;
 mod quota;
 mod range;
 mod recover;
@@ -47,6 +49,7 @@ mod serve;
 mod shard_count;
 mod shell;
 mod split;
+mod stop;
 mod syntax;
 mod test_server;
 mod top;
@@ -161,6 +164,12 @@ enum Command {
     /// Grant, renew, revoke and inspect leases
     #[command(subcommand)]
     Lease(lease::Command),
+    /// Add jobs, run a command for each, and inspect dead letters
+    #[command(subcommand)]
+    Queue(queue::Command),
+    /// Keep the changes of a prefix for a consumer, and read them
+    #[command(subcommand)]
+    Feed(feed::Command),
     /// Run a command while holding a lock
     Lock(lock::Lock),
     /// Run the command of `kvstore lock` (internal)
@@ -342,6 +351,8 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
         Command::Rollback(rollback) => block_on(rollback.run(output)),
         Command::Quota(quota) => block_on(quota.run(output)),
         Command::Lease(lease) => block_on(lease.run(output)),
+        Command::Queue(queue) => block_on(queue.run(output)),
+        Command::Feed(feed) => block_on(feed.run(output)),
         Command::Lock(lock) => block_on(lock.run()),
         Command::Supervise(supervisor) => block_on(supervisor.run()),
         Command::Stats(look) => block_on(look.stats(output)),

@@ -109,7 +109,7 @@ pub(super) struct Set {
     common: InspectArgs,
 }
 
-fn parse_size(text: &str) -> std::result::Result<u64, &'static str> {
+pub(super) fn parse_size(text: &str) -> std::result::Result<u64, &'static str> {
     kvstore_config::size(text).ok_or("expected a whole number of bytes, or a size such as 100MB")
 }
 

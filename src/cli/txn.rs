@@ -147,6 +147,8 @@ fn to_text(operation: &Operation, result: OperationResult) -> String {
         Some(operation_result::Kind::Get(got)) => got
             .item
             .map_or_else(|| format!("{shown}\tis absent"), |item| Item::from(item).to_text()),
+        Some(operation_result::Kind::Enqueue(job)) => format!("{shown}\tjob {}", job.id),
+        Some(operation_result::Kind::Finish(_)) => format!("{shown}\tfinished"),
         None => shown,
     }
 }
@@ -166,6 +168,8 @@ fn to_json(response: TxnResponse) -> String {
         Some(operation_result::Kind::Get(got)) => {
             got.item.map_or_else(|| "null".to_owned(), |item| Item::from(item).to_json())
         }
+        Some(operation_result::Kind::Enqueue(job)) => format!("{{\"id\":\"{}\"}}", job.id),
+        Some(operation_result::Kind::Finish(_)) => "{}".to_owned(),
         None => "null".to_owned(),
     });
     let results: Vec<String> = results.collect();

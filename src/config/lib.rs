@@ -71,6 +71,9 @@ pub const CLIENT_ENVIRONMENT: &[&str] = &[
     "KVSTORE_LOCK_KEY",
     "KVSTORE_LOCK_LEASE",
     "KVSTORE_LOCK_TOKEN",
+    "KVSTORE_JOB_ID",
+    "KVSTORE_JOB_DELIVERY",
+    "KVSTORE_JOB_CLAIM",
 ];
 
 /// The prefix of environment variables that are reserved for tests.

@@ -1,12 +1,14 @@
-//! Prints the changes that `kvstore watch` receives.
+//! Prints the changes that `kvstore watch` and `kvstore feed read` receive.
 
 use futures::future::LocalBoxFuture;
 use kvstore_net::Client;
-use kvstore_net::proto::v1::{EventKind, WatchRequest, WatchResponse};
+use kvstore_net::proto::v1::{EventKind, ReadFeedResponse, WatchRequest, WatchResponse};
 
 use crate::error::Result;
 use crate::notation::Notation;
 use crate::output::{Item, Output, RawForm};
+
+const RESET_LINE: &str = r#"{"kind":"reset"}"#;
 
 /// Prints the changes as text or NDJSON, until the watch or the output fails.
 pub fn print_changes(
@@ -27,21 +29,48 @@ pub fn print_changes(
     })
 }
 
+/// Prints a feed's batch as NDJSON, and flushes it.
+pub fn print_batch(batch: ReadFeedResponse, raw_form: RawForm, output: &mut Output) -> Result<()> {
+    if batch.reset {
+        output.line(RESET_LINE)?;
+    }
+
+    for change in batch.changes {
+        let kind = kind_name(change.kind());
+        let Some(item) = change.item.map(|item| Item::from(item).to_json_with(raw_form)) else {
+            continue;
+        };
+        let members = &item[1..item.len() - 1];
+        output.line(&format!(r#"{{"kind":"{kind}",{members},"timeMs":{}}}"#, change.time_ms))?;
+    }
+
+    output.line(if batch.partial {
+        r#"{"kind":"commit","partial":true}"#
+    } else {
+        r#"{"kind":"commit"}"#
+    })?;
+    output.finish()
+}
+
+const fn kind_name(kind: EventKind) -> &'static str {
+    match kind {
+        EventKind::Deleted => "deleted",
+        EventKind::Expired => "expired",
+        EventKind::Unmatched => "unmatched",
+        EventKind::Put | EventKind::Unspecified => "put",
+    }
+}
+
 /// Formats a response as lines. In JSON output, the last line carries the resume token.
 fn lines(message: WatchResponse, text: bool, notation: Notation, raw_form: RawForm) -> Vec<String> {
     let WatchResponse { reset, events, token } = message;
     let mut lines = Vec::new();
     if reset {
-        lines.push(if text { "reset".to_owned() } else { r#"{"kind":"reset"}"#.to_owned() });
+        lines.push(if text { "reset" } else { RESET_LINE }.to_owned());
     }
 
     for event in events {
-        let kind = match event.kind() {
-            EventKind::Deleted => "deleted",
-            EventKind::Expired => "expired",
-            EventKind::Unmatched => "unmatched",
-            EventKind::Put | EventKind::Unspecified => "put",
-        };
+        let kind = kind_name(event.kind());
         let Some(item) = event.item.map(Item::from) else { continue };
         lines.push(if text {
             format!("{kind}\t{}", notation.item(&item, raw_form))

@@ -4,8 +4,9 @@ use kvstore_net::proto::v1::condition::Test;
 use kvstore_net::proto::v1::operation::Kind;
 use kvstore_net::proto::v1::patch_operation::Patch;
 use kvstore_net::proto::v1::{
-    AddOperation, Condition, DeleteOperation, FieldTest, GetOperation, Operation, PatchOperation,
-    PutOperation, TouchOperation, TxnRequest, put_operation,
+    AddOperation, Condition, DeleteOperation, EnqueueOperation, FieldTest, FinishOperation,
+    GetOperation, Operation, PatchOperation, PutOperation, TouchOperation, TxnRequest,
+    put_operation,
 };
 use kvstore_tools::args::{lease_id, ttl};
 
@@ -56,6 +57,12 @@ pub(super) struct Changes {
     /// Read a key's value from before the transaction
     #[arg(long, value_name = "KEY")]
     get: Vec<String>,
+    /// Add a job to a queue; for a delay or other options, pass the transaction as JSON
+    #[arg(long, value_name = "QUEUE=JSON", value_parser = pair)]
+    enqueue: Vec<(String, String)>,
+    /// Finish a claimed job; the transaction fails if the claim has ended
+    #[arg(long, value_name = "CLAIM")]
+    finish: Vec<String>,
     /// Expire the keys of --put and --else-put (not of --add) after this time: seconds, or 90s,
     /// 15m, 12h, 7d
     #[arg(long, value_name = "TIME", value_parser = ttl)]
@@ -112,7 +119,7 @@ struct Branch<'a> {
 
 impl Changes {
     pub(super) fn into_request(self) -> TxnRequest {
-        let operations = self.operations(&Branch {
+        let mut operations = self.operations(&Branch {
             put: &self.put,
             delete: &self.delete,
             add: &self.add,
@@ -132,6 +139,12 @@ impl Changes {
             touch: &self.else_touch,
             get: &self.else_get,
         });
+
+        let enqueues = self.enqueue.into_iter().map(|(queue, value)| {
+            Kind::Enqueue(EnqueueOperation { queue, value, ..EnqueueOperation::default() })
+        });
+        let finishes = self.finish.into_iter().map(|claim| Kind::Finish(FinishOperation { claim }));
+        operations.extend(enqueues.chain(finishes).map(|kind| Operation { kind: Some(kind) }));
 
         let mut conditions = Vec::new();
         let mut add = |key, test| conditions.push(Condition { key, test: Some(test) });
