@@ -134,6 +134,8 @@ async fn reflection_lists_the_services_in_both_versions() {
         "kvstore.v1.QueryService",
         "kvstore.v1.AggregationService",
         "kvstore.v1.UsageService",
+        "kvstore.v1.QueueService",
+        "kvstore.v1.FeedService",
         "kvstore.v1.HistoryService",
         "kvstore.admin.v1.AdminService",
         "grpc.health.v1.Health",

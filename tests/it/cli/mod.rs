@@ -7,6 +7,7 @@ mod confirmation;
 mod dev;
 pub(crate) mod documents;
 pub(crate) mod engine;
+mod feeds;
 mod full_tenant;
 mod indexes;
 mod key_history;

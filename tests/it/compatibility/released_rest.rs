@@ -50,6 +50,16 @@ const NEW_OPERATIONS: [&str; 21] = [
     "delete_quota",
     "list_quotas",
     "list_tenants",
+    "claim_jobs",
+    "renew_claims",
+    "fail_job",
+    "retry_dead_jobs",
+    "list_queues",
+    "create_feed",
+    "delete_feed",
+    "list_feeds",
+    "read_feed",
+    "acknowledge_feed",
 ];
 
 /// Deliberate differences: the end of a request with its headers, and today's status and a part of

@@ -21,7 +21,7 @@ async fn users() -> Bench {
     let router = bench.api.router(allow(&Caller::OPEN, Permission::Known).expect("allowed"));
     let limits = ChangeLogLimits { time: Duration::from_mins(10), bytes: 1 << 20 };
     for shard in router.shards() {
-        shard.keep_history(limits).await.expect("the change log starts");
+        shard.keep_history(limits, async { None }).await.expect("the change log starts");
     }
     for (key, age) in [("u/a", 30), ("u/b", 9), ("u/c/1", 9), ("u/c/2", 9), ("u/d", 18)] {
         store(&bench, key, &format!(r#"{{"x": 1.50, "age": {age}}}"#)).await;

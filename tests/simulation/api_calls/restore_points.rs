@@ -23,7 +23,7 @@ impl<'a> Scenario<'a> {
         nodes.put(0).await;
         let limits = ChangeLogLimits { time: Duration::from_hours(24), bytes: 1 << 20 };
         for shard in nodes.routers.iter().flat_map(|router| router.shards()) {
-            shard.keep_history(limits).await.expect("the change log starts");
+            shard.keep_history(limits, async { None }).await.expect("the change log starts");
         }
         Self { nodes, archive: SimArchive::new(Duration::ZERO).await }
     }

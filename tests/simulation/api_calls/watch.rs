@@ -15,7 +15,7 @@ pub(super) async fn idle_node() -> (Bench, String) {
     let router = bench.api.router(allow(&Caller::OPEN, Permission::Known).expect("allowed"));
     let limits = ChangeLogLimits { time: Duration::from_mins(10), bytes: 1 << 20 };
     for shard in router.shards() {
-        shard.keep_history(limits).await.expect("the change log starts");
+        shard.keep_history(limits, async { None }).await.expect("the change log starts");
     }
     let polled = bench.kv().poll(PollRequest::default()).await.expect("a token");
     pause();

@@ -81,6 +81,16 @@ requests! {
     set_quota: SetQuotaRequest -> SetQuotaResponse;
     list_quotas: ListQuotasRequest -> ListQuotasResponse;
     list_tenants: ListTenantsRequest -> ListTenantsResponse;
+    claim_jobs: ClaimJobsRequest -> ClaimJobsResponse;
+    renew_claims: RenewClaimsRequest -> RenewClaimsResponse;
+    fail_job: FailJobRequest -> FailJobResponse;
+    retry_dead_jobs: RetryDeadJobsRequest -> RetryDeadJobsResponse;
+    list_queues: ListQueuesRequest -> ListQueuesResponse;
+    create_feed: CreateFeedRequest -> CreateFeedResponse;
+    delete_feed: DeleteFeedRequest -> DeleteFeedResponse;
+    list_feeds: ListFeedsRequest -> ListFeedsResponse;
+    read_feed: ReadFeedRequest -> ReadFeedResponse;
+    acknowledge_feed: AcknowledgeFeedRequest -> AcknowledgeFeedResponse;
 }
 
 /// True if a write that failed with `error` may have been applied.

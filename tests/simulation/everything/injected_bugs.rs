@@ -78,6 +78,19 @@ fn torn_transactions_in_scans_and_watches_are_found() {
 
 #[test]
 #[ignore = "long"]
+fn faults_of_feeds_and_queues_are_found() {
+    let run = |seed| run_with(seed, Extent::Continuity(None), workloads::of_feeds_and_queues);
+    assert_found_by(Bug::TornTxnInWatch, run, 0, &["in a feed, a transfer is torn"]);
+    assert_found_by(Bug::TokenBeforeChunks, run, 0, &["the feed has missed"]);
+    assert_found_by(Bug::UncheckedClaim, run, 0, &["2 effects", "1 keys and 1 effects"]);
+    assert_found_by(Bug::MovedRetry, run, 0, &["2 causes"]);
+
+    let run = |seed| run_with(seed, Full, workloads::of_feeds_and_queues);
+    assert_found_by(Bug::UnpinnedLog, run, 0, &["the feed was reset"]);
+}
+
+#[test]
+#[ignore = "long"]
 fn timeout_that_is_reported_as_a_rejection_is_found() {
     let run = |seed| run_with(seed, Full, workloads::of_atomicity);
     assert_found_by(Bug::TimeoutAsRejection, run, 2, &["was rejected, but applied"]);

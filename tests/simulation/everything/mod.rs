@@ -30,6 +30,7 @@
 
 mod bad_links;
 mod client;
+mod consumers;
 mod degraded_node;
 mod deployment;
 mod failover;
@@ -286,6 +287,16 @@ fn quotas_stop_and_resume_tenants() {
         run,
         &["quota: resumed", "quota: restored", "quota: shrunk"],
     );
+}
+
+#[test]
+#[ignore = "long"]
+fn feeds_and_queues_work_under_faults() {
+    let run = |seed: u64| {
+        let extent = [Extent::Continuity(None), Extent::Full][(seed % 2) as usize];
+        run_with(seed, extent, workloads::of_feeds_and_queues)
+    };
+    run_seeds("everything::feeds_and_queues", SEEDS, run, &["feed: fenced", "job: claim lost"]);
 }
 
 #[test]

@@ -193,8 +193,10 @@ impl World {
         let Item { key, version, ttl, content, lease } = item;
         let value = match content {
             Some(item::Content::Value(value)) => value,
-            // Only the keys of etcd's locks have no JSON value.
-            Some(item::Content::Raw(bytes)) if bytes.is_empty() => String::new(),
+            // Only the keys of etcd's locks and the chunks of feeds have no JSON value.
+            Some(item::Content::Raw(bytes)) if bytes.is_empty() || key.starts_with(".feeds/") => {
+                String::from_utf8_lossy(&bytes).into_owned()
+            }
             other => panic!("{key} has {other:?}"),
         };
 

@@ -103,7 +103,10 @@ fn group_is_available_while_all_other_shards_lack_a_quorum() {
         let Fixture { router, group, .. } = &fixture;
         let leader = fixture.nodes.router(fixture.nodes.leader(SHARD));
         let limits = ChangeLogLimits { time: Duration::from_mins(10), bytes: 1 << 20 };
-        leader.shards()[SHARD.0 as usize].keep_history(limits).await.expect("the log starts");
+        leader.shards()[SHARD.0 as usize]
+            .keep_history(limits, async { None })
+            .await
+            .expect("the log starts");
         fixture.stop_all_shards_except(&[SHARD]);
         let wider = Query::new("", "", group, Direction::Forward, false).expect("a range");
         fixture.values(wider).await.expect_err("the prefix also matches other groups");

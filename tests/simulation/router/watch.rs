@@ -22,7 +22,7 @@ fn below(prefix: &str) -> Arc<Filter> {
 /// Starts or trims the change logs of the shards that this router's node leads.
 async fn begin(router: &Router) {
     for shard in router.shards() {
-        shard.keep_history(LIMITS).await.expect("it begins");
+        shard.keep_history(LIMITS, async { None }).await.expect("it begins");
     }
 }
 

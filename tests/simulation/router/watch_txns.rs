@@ -36,7 +36,7 @@ async fn start_nodes(seed: u64) -> Nodes {
     let limits = ChangeLogLimits { time: Duration::from_mins(10), bytes: 64 << 20 };
     for node in nodes.all() {
         for shard in nodes.router(node).shards() {
-            shard.keep_history(limits).await.expect("the change log starts");
+            shard.keep_history(limits, async { None }).await.expect("the change log starts");
         }
     }
     nodes

@@ -621,6 +621,24 @@ def full_tenant(stage: Stage) -> None:
     node.clears("quota_filling")
 
 
+def abandoned_feed(stage: Stage) -> None:
+    """Lets a feed pass its size limit, until its consumer returns."""
+    node = stage.one()
+    node.run("feed", "create", "orders", "--prefix", "orders/", "--max-bytes", "1MB", "--state")
+
+    def write(keys: range) -> None:
+        for key in keys:
+            node.run("put", f"orders/{key}", '"' + "x" * 100_000 + '"')
+
+    write(range(9))
+    node.raises("feed_lagging")
+    write(range(9, 11))
+    node.raises("feed_stopped")
+    node.clears("feed_lagging")
+    node.run("feed", "read", "orders", "--limit", "1")
+    node.clears("feed_stopped")
+
+
 def leaked_leases(stage: Stage) -> None:
     """Grants 80,000 leases, and then revokes them in bulk."""
     node = stage.one()
@@ -643,7 +661,7 @@ STORIES = [
     *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit, bad_memory),
     *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address, large_key_group),
     *(blocked_restore_points, stale_index, stalled_quorum, blocked_link, copied_volume, wiped_seed, neglected_authority),
-    *(stalled_resharding, full_tenant, other_secret),
+    *(stalled_resharding, full_tenant, other_secret, abandoned_feed),
 ]
 #: Stories that need minutes of CPU in a debug build, by their alarm. They run only when named.
 LONG_STORIES = {"many_leases": leaked_leases}

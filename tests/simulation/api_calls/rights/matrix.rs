@@ -22,7 +22,7 @@ const KNOWN: &str = "PROWA";
 const WRITERS: &str = "PWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 127] = [
+pub(super) const METHODS: [(&str, &str); 137] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -66,6 +66,16 @@ pub(super) const METHODS: [(&str, &str); 127] = [
     ("/kvstore.v1.HistoryService/PurgeHistory", "A"),
     ("/kvstore.v1.PastStateService/ReadAt", "RA"),
     ("/kvstore.v1.PastStateService/CountVersions", "RA"),
+    ("/kvstore.v1.QueueService/ClaimJobs", "A"),
+    ("/kvstore.v1.QueueService/RenewClaims", "A"),
+    ("/kvstore.v1.QueueService/FailJob", "A"),
+    ("/kvstore.v1.QueueService/RetryDeadJobs", "A"),
+    ("/kvstore.v1.QueueService/ListQueues", "ROA"),
+    ("/kvstore.v1.FeedService/CreateFeed", "A"),
+    ("/kvstore.v1.FeedService/DeleteFeed", "A"),
+    ("/kvstore.v1.FeedService/ListFeeds", KNOWN),
+    ("/kvstore.v1.FeedService/ReadFeed", KNOWN),
+    ("/kvstore.v1.FeedService/AcknowledgeFeed", KNOWN),
     ("/kvstore.v1.PipelineService/Pipeline", KNOWN),
     ("/kvstore.v1.PipelineService/Multiplex", KNOWN),
     ("/kvstore.admin.v1.AdminService/Status", "OA"),
@@ -158,8 +168,11 @@ const TXN: &str = r#"{"conditions": [{"key": "a/1", "version": "0"}], "operation
 /// A rollback of a key under the test prefix.
 const ROLLBACK: &str = r#"{"steps": [{"key": "a/1", "toVersion": "1", "ifVersion": "2"}]}"#;
 
+const RENEWAL: &str = r#"{"claims": ["q/0000000000000000001-00000000000000000000000000000002/1"]}"#;
+const FAILURE: &str = r#"{"claim": "q/0000000000000000001-00000000000000000000000000000002/1"}"#;
+
 /// The callers allowed to use each HTTP path, with a sample request for a key in the prefix.
-pub(super) const PATHS: [(&str, &str, &str, &str, &str); 96] = [
+pub(super) const PATHS: [(&str, &str, &str, &str, &str); 106] = [
     ("GET", "/api/v1/kv/{key}", "/api/v1/kv/a/1", "", "RA"),
     ("PUT", "/api/v1/kv/{key}", "/api/v1/kv/a/1", r#"{"value": "1"}"#, "WA"),
     ("DELETE", "/api/v1/kv/{key}", "/api/v1/kv/a/2", "", "WA"),
@@ -223,6 +236,16 @@ pub(super) const PATHS: [(&str, &str, &str, &str, &str); 96] = [
     ("GET", "/api/v1/leases/{id}", "/api/v1/leases/7", "", KNOWN),
     ("DELETE", "/api/v1/leases/{id}", "/api/v1/leases/7", "", WRITERS),
     ("POST", "/api/v1/renew-leases", "/api/v1/renew-leases", r#"{"ids": ["7"]}"#, WRITERS),
+    ("POST", "/api/v1/queues/claim", "/api/v1/queues/claim", r#"{"queue": "q", "limit": 0}"#, "A"),
+    ("POST", "/api/v1/queues/renew", "/api/v1/queues/renew", RENEWAL, "A"),
+    ("POST", "/api/v1/queues/fail", "/api/v1/queues/fail", FAILURE, "A"),
+    ("POST", "/api/v1/queues/retry", "/api/v1/queues/retry", r#"{"queue": "q"}"#, "A"),
+    ("GET", "/api/v1/queues", "/api/v1/queues", "", "ROA"),
+    ("POST", "/api/v1/feeds/create", "/api/v1/feeds/create", "{}", "A"),
+    ("POST", "/api/v1/feeds/delete", "/api/v1/feeds/delete", "{}", "A"),
+    ("GET", "/api/v1/feeds", "/api/v1/feeds", "", KNOWN),
+    ("POST", "/api/v1/feeds/read", "/api/v1/feeds/read", "{}", KNOWN),
+    ("POST", "/api/v1/feeds/acknowledge", "/api/v1/feeds/acknowledge", "{}", KNOWN),
     ("GET", "/api/v1/kv/stats", "/api/v1/kv/stats", "", "OA"),
     ("GET", "/api/v1/ring", "/api/v1/ring", "", KNOWN),
     ("GET", "/api/v1/whoami", "/api/v1/whoami", "", KNOWN),
@@ -363,6 +386,14 @@ fn message(method: &str) -> Vec<u8> {
         }
         "Rollback" => parse::<RollbackRequest>(ROLLBACK).encode_to_vec(),
         "GetKeyHistory" | "GetUsage" => get("a/1").encode_to_vec(),
+        "ClaimJobs" => {
+            parse::<kvstore_net::proto::v1::ClaimJobsRequest>(r#"{"queue": "q", "limit": 0}"#)
+                .encode_to_vec()
+        }
+        "RetryDeadJobs" => get("q").encode_to_vec(),
+        "RenewClaims" | "FailJob" => {
+            parse::<kvstore_net::proto::v1::FailJobRequest>(FAILURE).encode_to_vec()
+        }
         "Watch" | "Poll" => watch.encode_to_vec(),
         _ => Vec::new(),
     })

@@ -73,6 +73,8 @@ async fn check_restored(client: &Client<'_>, backup: &Snapshot) -> Check {
     let world = client.world;
     let restored = client.read_all().await?.entries;
     let differs = |key: &&String| match (backup.entries.get(*key), restored.get(*key)) {
+        // A restored feed drops its changes.
+        _ if key.starts_with(".feeds/") => false,
         (Some(expired), None) => !expired.has_ttl && expired.lease.is_none(),
         (saved, restored) => saved != restored,
     };

@@ -18,10 +18,12 @@ mod events;
 mod exactly_once;
 mod expiry;
 mod expiry_at_switch;
+mod feeds;
 mod fenced_lock;
 mod field_adds;
 mod full_disk;
 mod indexes;
+mod jobs;
 mod key_groups;
 mod key_history;
 mod leader_moves;
@@ -126,6 +128,8 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
         workloads.push(Box::new(field_adds::FieldAdds));
         workloads.push(Box::new(lock_queue::LockQueue));
         workloads.push(Box::new(sequences::Sequences));
+        workloads.push(Box::new(jobs::Jobs { think_ms: 3_000 }));
+        workloads.insert(0, Box::new(feeds::Feeds::new(2_000)));
     }
     workloads
 }
@@ -215,6 +219,15 @@ pub(super) fn of_ledger() -> Vec<Box<dyn Workload>> {
 /// Like [`of_leases`], for sequenced request ids.
 pub(super) fn of_sequences() -> Vec<Box<dyn Workload>> {
     vec![Box::new(sequences::Sequences)]
+}
+
+/// Like [`of_leases`], for feeds and queues.
+pub(super) fn of_feeds_and_queues() -> Vec<Box<dyn Workload>> {
+    vec![
+        Box::new(feeds::Feeds::new(200)),
+        Box::new(jobs::Jobs { think_ms: 600 }),
+        Box::new(backups::Backups::default()),
+    ]
 }
 
 /// Like [`of_leases`], for expiry.
