@@ -28,7 +28,7 @@ const VARYING: [&str; 12] = [
 ];
 
 /// The entries that later releases have added to the map of operation counts in `kv/stats`.
-const NEW_OPERATIONS: [&str; 21] = [
+const NEW_OPERATIONS: [&str; 31] = [
     "query",
     "create_index",
     "list_indexes",
