@@ -63,8 +63,13 @@ func (r *caseRun) failJob(ctx context.Context, step map[string]any) (map[string]
 }
 
 func (r *caseRun) retryDeadJobs(ctx context.Context, step map[string]any) (map[string]any, error) {
+	given, hasIDs := step["ids"].([]any)
+	if !hasIDs {
+		retried, err := r.client.RetryAllDeadJobs(ctx, step["queue"].(string))
+		return map[string]any{"retried": number(retried)}, err
+	}
+
 	var ids []string
-	given, _ := step["ids"].([]any)
 	for _, id := range given {
 		ids = append(ids, r.text(id))
 	}

@@ -96,10 +96,21 @@ func (c *Client) FailJob(ctx context.Context, job *Job, cause error) (dead bool,
 	return response.GetDead(), err
 }
 
-// RetryDeadJobs enqueues the dead letters with these ids again, or all dead letters of the queue if there are no ids. It
-// returns their number, even after an error. Each page is a separate call, and the number omits the jobs of an attempt
-// whose response was lost.
+// RetryDeadJobs enqueues the dead letters with these ids again, and none without ids. It returns their number, even after
+// an error. Each page is a separate call, and the number omits the jobs of an attempt whose response was lost.
 func (c *Client) RetryDeadJobs(ctx context.Context, queue string, ids ...string) (retried int, err error) {
+	if len(ids) == 0 {
+		return 0, checkQueueName(queue)
+	}
+	return c.retryDead(ctx, queue, ids)
+}
+
+// RetryAllDeadJobs is like [Client.RetryDeadJobs], for all dead letters of the queue.
+func (c *Client) RetryAllDeadJobs(ctx context.Context, queue string) (retried int, err error) {
+	return c.retryDead(ctx, queue, nil)
+}
+
+func (c *Client) retryDead(ctx context.Context, queue string, ids []string) (retried int, err error) {
 	if err := cmp.Or(checkQueueName(queue), checkText(reasonInvalidRequest, "the job's id", ids...)); err != nil {
 		return 0, err
 	}

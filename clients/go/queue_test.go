@@ -99,7 +99,10 @@ func TestWorkOutlastsAnOutageButNotAMissingPermission(t *testing.T) {
 
 func TestQueueMethodsReadAllPages(t *testing.T) {
 	client, _ := connect(t, Config{}, claiming(nil).start(t))
-	if retried, err := client.RetryDeadJobs(t.Context(), "q"); retried != 4 || err != nil {
+	if retried, err := client.RetryDeadJobs(t.Context(), "q"); retried != 0 || err != nil {
+		t.Errorf("retried %d jobs without ids: %v", retried, err)
+	}
+	if retried, err := client.RetryAllDeadJobs(t.Context(), "q"); retried != 4 || err != nil {
 		t.Errorf("retried %d, %v", retried, err)
 	}
 
