@@ -219,3 +219,18 @@ def test_blocking_loop_rejects_an_async_handler_before_it_claims(serve):
     with Client(server.endpoint) as client, pytest.raises(TypeError, match="plain function"):
         client.work("q", handle)
     assert not server.requests
+
+
+def test_keyboard_interrupt_during_the_start_of_a_handler_waits_for_it(kv, key, monkeypatch):
+    start = threading.Thread.start
+
+    def interrupted_start(thread):
+        start(thread)
+        if thread.name == "kvstore-job":
+            raise KeyboardInterrupt
+
+    kv.enqueue(key, 1)
+    monkeypatch.setattr(threading.Thread, "start", interrupted_start)
+    with pytest.raises(KeyboardInterrupt):
+        kv.work(key, lambda job: kv.claim_jobs(key, wait=1))
+    assert counts(kv, key) == {}

@@ -148,10 +148,12 @@ class ThreadGroup:
                 self._running.discard(run)
                 self._exits.put(None)
 
+        thread = threading.Thread(target=run, name="kvstore-job", daemon=True, context=copy_context())
+        self._running.add(run)
         try:
-            self._running.add(run)
-            threading.Thread(target=run, name="kvstore-job", daemon=True, context=copy_context()).start()
-        except BaseException:
+            thread.start()
+        except RuntimeError:
+            # The process has too many threads. A `KeyboardInterrupt` usually arrives when the thread is already running.
             self._running.discard(run)
             raise
 
