@@ -1,8 +1,10 @@
-//! Fuzz targets for the decoders of remote reads, resharding messages and watch tokens. A decoder
-//! must not panic, and every message that it accepts must round-trip.
+//! Fuzz targets for the decoders of remote reads, resharding messages, watch tokens, jobs and feeds.
+//! A decoder must not panic, and every message that it accepts must round-trip.
 
 use bytes::Bytes;
 
+pub use super::feeds::fuzzing::feed_chunk;
+pub use super::queues::fuzzing::job;
 use super::remote::{RemoteRead, decode_response, encode_response};
 pub use super::watch::fuzzing::watch_token;
 use crate::node::controller::resharding::messages::check_round_trip;
@@ -46,6 +48,8 @@ mod tests {
     #[test]
     fn seeds_and_mutations_are_handled() {
         let targets: &[(&str, Target)] = &[
+            ("feed_chunk", super::feed_chunk),
+            ("job", super::job),
             ("read_request", super::read_request),
             ("read_response", super::read_response),
             ("resharding_message", super::resharding_message),

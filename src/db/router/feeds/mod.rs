@@ -21,6 +21,7 @@
 
 mod catalog;
 mod consumer;
+pub(super) mod fuzzing;
 mod maintenance;
 mod rows;
 mod spooler;

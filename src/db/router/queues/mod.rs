@@ -20,6 +20,7 @@ mod claims;
 mod dispatcher;
 mod enqueue;
 mod forwarding;
+pub(super) mod fuzzing;
 mod job;
 mod survey;
 mod window;
