@@ -60,7 +60,7 @@ const WRITTEN: &str = include_str!("openapi.json");
 const CONDITIONS: [&str; 2] = ["IfMatch", "IfNoneMatch"];
 
 /// The methods whose messages contain JSON text, and which therefore accept `values` and `rawText`.
-pub(crate) const WITH_DOCUMENTS: [&str; 16] = [
+pub(crate) const WITH_DOCUMENTS: [&str; 18] = [
     "Put",
     "Get",
     "Patch",
@@ -77,6 +77,8 @@ pub(crate) const WITH_DOCUMENTS: [&str; 16] = [
     "ListVersions",
     "GetVersion",
     "ReadAt",
+    "ClaimJobs",
+    "ReadFeed",
 ];
 
 /// Merges the `generated` documents, one per package, into a single document.
