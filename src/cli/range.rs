@@ -26,7 +26,7 @@ struct ListingArgs {
     #[arg(long)]
     reverse: bool,
     /// Omit values
-    #[arg(long)]
+    #[arg(long, conflicts_with = "raw_text")]
     keys_only: bool,
     #[command(flatten)]
     projection: ProjectionArgs,

@@ -43,7 +43,7 @@ pub(super) struct Watch {
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     token: String,
     /// Omit values
-    #[arg(long)]
+    #[arg(long, conflicts_with = "raw_text")]
     keys_only: bool,
     #[command(flatten)]
     filter: FilterArgs,

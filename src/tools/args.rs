@@ -209,7 +209,7 @@ pub struct TableOutputArgs {
 pub struct RawTextArgs {
     /// Print raw values that are text, such as YAML, as text instead of base64 [default: only in text
     /// output to a terminal]
-    #[arg(long, conflicts_with = "keys_only")]
+    #[arg(long)]
     raw_text: bool,
 }
 
