@@ -55,6 +55,7 @@ pub const STALE_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "scenarios set these switches by name")]
 pub struct Shape {
+    pub cluster_id: Uuid,
     /// The number of initial members.
     pub founders: usize,
     /// The number of nodes that may join later.
@@ -638,7 +639,7 @@ impl Cluster {
         clock: Arc<SimClock>,
     ) -> raft::Settings {
         raft::Settings {
-            cluster: Uuid::from_u128(7),
+            cluster: self.shape.cluster_id,
             cluster_version: Arc::default(),
             node: self.names[index].clone(),
             election_timeout: self.shape.election_timeout,

@@ -15,6 +15,7 @@ pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Three nodes with the default timeouts.
 pub fn shape() -> Shape {
     Shape {
+        cluster_id: uuid::Uuid::from_u128(7),
         founders: 3,
         spares: 0,
         replication_factor: 3,

@@ -59,6 +59,7 @@ impl Plan {
     pub fn random(random: &mut StdRng) -> Self {
         let election_ms = random.random_range(200..500);
         let shape = Shape {
+            cluster_id: uuid::Uuid::from_u128(7),
             founders: if random.random_ratio(1, 6) { 5 } else { 3 },
             spares: 0,
             replication_factor: 5,

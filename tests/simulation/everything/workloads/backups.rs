@@ -117,6 +117,7 @@ impl Workload for Backups {
             world.phase.set("restore");
             for with_users in [false, true] {
                 let shape = Shape {
+                    cluster_id: uuid::Uuid::from_u128(8),
                     founders: world.pick(&[1, 1, 3]),
                     spares: 0,
                     groups: layout.shards,
