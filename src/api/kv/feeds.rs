@@ -143,7 +143,7 @@ impl Api {
                     }
                     // The next turn reads again, because the feed may have changed before the watch began.
                     (_, None) => {
-                        watcher = Some(router.feeds().watch(&name, poll.deadline()).await?)
+                        watcher = Some(router.feeds().watch(&name, poll.deadline()).await?);
                     }
                     (_, Some(watcher)) => {
                         poll.wait(watcher.next_update(router, Some(poll.until))).await?;

@@ -36,15 +36,17 @@ async fn feed_outlasts_the_watch_history_and_a_restart() {
 
     let token = reqwest::get(node.url("/api/v1/poll")).await.expect("a response");
     let token: Value = serde_json::from_str(&token.text().await.expect("text")).expect("JSON");
-    let poll = node.url(&format!("/api/v1/poll?wait=0&token={}", token["token"].as_str().unwrap()));
+    let poll = format!("/api/v1/poll?wait=0&token={}", token["token"].as_str().expect("a token"));
     put_large(&node, "other/", 200).await;
+
+    // The restart also empties the node's buffer of recent changes, from which a poll could resume.
+    node.stop().await;
+    node.open().await;
     eventually("the watch history is trimmed", async || {
-        reqwest::get(&poll).await.expect("a response").status() == 400
+        reqwest::get(node.url(&poll)).await.expect("a response").status() == 400
     })
     .await;
 
-    node.stop().await;
-    node.open().await;
     let read = lines(&cli(&node, "feed read f --limit 2").done());
     let changes: Vec<_> = read.iter().filter(|line| line["kind"] != "commit").collect();
     assert_eq!(changes.iter().map(|line| &line["kind"]).collect::<Vec<_>>(), ["put", "deleted"]);
@@ -75,7 +77,7 @@ async fn feed_past_its_size_alarms_and_resets_its_consumer() {
 
     put_large(&node, "a/", 12).await;
     eventually("doctor reports the loss", || doctor("feeds that have dropped changes: f")).await;
-    assert!(feed(&node)["stopped"].as_str().unwrap().contains("exceeded 1048576 bytes"));
+    assert!(feed(&node)["stopped"].to_string().contains("exceeded 1048576 bytes"));
     eventually("the backlog is deleted", async || {
         cli(&node, "count --prefix .feeds/chunks/").done() == "0\n"
     })
@@ -116,7 +118,11 @@ async fn transaction_of_many_chunks_arrives_in_one_batch() {
 
     let read = lines(&cli(&node, "feed read f --limit 1").done());
     assert_eq!(read.len(), 9);
-    assert!(read[..8].iter().all(|line| line["value"].to_string() == value));
+    assert!(
+        read[..8]
+            .iter()
+            .all(|line| serde_json::to_string(&line["value"]).is_ok_and(|it| it == value))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -124,7 +130,7 @@ async fn full_tenant_empties_its_queue_in_order() {
     let node = TestNode::start().await;
     let enqueues: Vec<_> = (0..5).map(|number| format!("--enqueue q={number}")).collect();
     cli(&node, &format!("txn {}", enqueues.join(" "))).done();
-    cli(&node, "quota set --prefix .queues/q/ --max-bytes 10").done();
+    cli(&node, "quota set --prefix .queues/q/ --max-bytes 10 --yes").done();
     eventually("the tenant is full", async || cli(&node, "queue add q 9 --delay 1h").code != 0)
         .await;
 
@@ -164,7 +170,7 @@ async fn invalid_jobs_are_rejected_with_their_cause() {
         ("queue add q 1,\"deliveries\":9".to_owned(), "not JSON"),
         (format!("queue add q {deepest}"), "deeper than 127"),
         ("queue add q 1 --delay 367d".to_owned(), "from 0 to 31622400"),
-        (format!("txn --finish {claim} --else-put a=1"), "may then only read"),
+        (format!("txn --if-absent a --finish {claim} --else-put a=1"), "may then only read"),
         (format!("txn --finish {claim} --put a=1"), "CLAIM_LOST"),
     ] {
         let error = cli(&node, &line).failed(1);

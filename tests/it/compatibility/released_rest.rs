@@ -136,9 +136,9 @@ fn mask(value: &mut Value) {
                 counts.retain(|name, _| !NEW_OPERATIONS.contains(&name.as_str()));
             }
 
-            // The lists of a write's allowed fields have gained `comment` and `ifExists`.
+            // The lists of a write's allowed fields and of a transaction's operations have grown.
             if let Some(Value::String(message)) = members.get_mut("message") {
-                for field in ["comment", "ifExists"] {
+                for field in ["comment", "ifExists", "enqueue", "finish"] {
                     *message = message.replace(&format!(", {field}"), "");
                     *message = message.replace(&format!("are {field}, "), "are ");
                 }

@@ -236,6 +236,7 @@ mod tests {
             |text: &&str| Event { key: key(text), version: Version(1), kind: EventKind::Deleted };
         Arc::new(Change {
             id: 0,
+            time: kvstore_storage::util::time::Timestamp::BEGINNING,
             events: keys.iter().map(event).collect(),
             is_reset: keys.is_empty(),
             txn: None,
