@@ -287,6 +287,30 @@ def expiry_of_keys_and_leases(cluster: Cluster) -> int:
     return 0
 
 
+def backlogs(cluster: Cluster) -> int:
+    """Leaves more than the memory limit in a feed and in a queue, and then reads from both."""
+    names, rounds, jobs = keys(8), 50, 300_000
+    cluster.cli("feed", "create", "f", "--prefix=g")
+    for _ in range(rounds):
+        cluster.fill(names, LARGE_DOCUMENT)
+    enqueues = [{"enqueue": {"queue": "q", "value": json.dumps("x" * 1_000)}}] * 2_000
+    for number in range(jobs // len(enqueues)):
+        cluster.accept("/api/v1/txn", {"operations": enqueues, "requestId": f"jobs-{number}"})
+
+    consumer = {"name": "f", "lease": cluster.accept("/api/v1/leases", {"ttl": 600})["id"]}
+    left = rounds * len(names)
+    while left > 0:
+        batch = cluster.accept("/api/v1/feeds/read", consumer)
+        require(batch["token"] and not batch["reset"], f"the feed lacks {left} changes")
+        cluster.accept("/api/v1/feeds/acknowledge", consumer | {"token": batch["token"]})
+        left -= len(batch["changes"])
+    cluster.cli("feed", "delete", "f", "--yes")
+
+    claimed = cluster.accept("/api/v1/queues/claim", {"queue": "q", "limit": 100})["jobs"]
+    require(len(claimed) == 100, f"a claim returned {len(claimed)} jobs")
+    return len(names) + jobs
+
+
 def etcd_large_values(cluster: Cluster) -> int:
     names = keys(146)
     cluster.fill(names, LARGE_DOCUMENT)
@@ -407,6 +431,7 @@ SCENARIOS: dict[str, tuple[Sequence[str], Callable[[Cluster], int]]] = {
     "transactions": ((), large_transactions),
     "cross-shard": (SHARDED, cross_shard_transactions),
     "expiry": ((), expiry_of_keys_and_leases),
+    "backlogs": ((), backlogs),
     "etcd-values": (ETCD, etcd_large_values),
     "etcd-keys": (ETCD, lambda cluster: delete_many_keys(cluster, keys(230_000), 170_000)),
     "etcd-long-keys": (ETCD, lambda cluster: delete_many_keys(cluster, keys(6_050, 4_096), 5_500)),
