@@ -300,10 +300,10 @@ def cluster(directory: Path) -> Iterator[list[Node]]:
         yield nodes
 
 
-def put_example(node: Node, value: str) -> int:
-    """Returns the HTTP status of a put."""
+def send(node: Node, method: str, path: str, body: object) -> int:
+    """Returns the HTTP status of a call."""
     with closing(node.connect(timeout=10)) as connection:
-        connection.request("PUT", "/api/v1/kv/example", json.dumps({"value": value}), {"Content-Type": "application/json"})
+        connection.request(method, f"/api/v1/{path}", json.dumps(body), {"Content-Type": "application/json"})
         return connection.getresponse().status
 
 
@@ -320,9 +320,11 @@ def scrape_metrics(directory: Path) -> dict[str, Metric]:
         def scrape() -> bool:
             for node in nodes:
                 # The per-user and per-reason counters appear after the first accepted and rejected request.
-                if put_example(node, "1") != 200:
+                if send(node, "PUT", "kv/example", {"value": "1"}) != 200:
                     return False
-                put_example(node, "not JSON")
+                send(node, "PUT", "kv/example", {"value": "not JSON"})
+                send(node, "POST", "feeds/create", {"name": "example", "prefix": "example"})
+                send(node, "POST", "txn", {"operations": [{"enqueue": {"queue": "example", "value": "1"}}]})
 
                 status, page = node.request(METRICS_PATH)
                 if status != 200:
