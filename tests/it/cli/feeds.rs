@@ -41,6 +41,11 @@ async fn feed_outlasts_the_watch_history_and_a_restart() {
 
     // The restart also empties the node's buffer of recent changes, from which a poll could resume.
     node.stop().await;
+    let lock = node.data().join("lsm/LOCK");
+    eventually("the watch's task has released the engine", async || {
+        std::fs::File::open(&lock).expect("the lock file").try_lock().is_ok()
+    })
+    .await;
     node.open().await;
     eventually("the watch history is trimmed", async || {
         reqwest::get(node.url(&poll)).await.expect("a response").status() == 400
