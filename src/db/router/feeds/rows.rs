@@ -207,13 +207,13 @@ mod tests {
     #[test]
     fn rows_keep_their_formats() {
         let spool = r#"{"definition":{"prefix":"a/","keep":60,"maxBytes":1048576,"state":true,"user":""},"cluster":"c","start":1,"end":2,"token":"t","updatedAt":3,"settled":2,"stopped":null}"#;
-        let decoded: Spool = serde_json::from_str(spool).unwrap();
-        assert_eq!(serde_json::to_string(&decoded).unwrap(), spool);
+        let decoded: Spool = serde_json::from_str(spool).expect("valid");
+        assert_eq!(serde_json::to_string(&decoded).expect("valid"), spool);
 
         let positions = r#"[{"offset":1,"phase":{"contents":"a"}},{"offset":1,"phase":{"contents":"b"}},{"offset":1,"phase":"settling"},{"offset":1,"phase":"changes"}]"#;
-        let decoded: Vec<Position> = serde_json::from_str(positions).unwrap();
+        let decoded: Vec<Position> = serde_json::from_str(positions).expect("valid");
         assert!(decoded.is_sorted());
-        assert_eq!(serde_json::to_string(&decoded).unwrap(), positions);
+        assert_eq!(serde_json::to_string(&decoded).expect("valid"), positions);
 
         let stored = [1, 1, 7, 0, 0, 0, 0, 0, 0, 0, b'x'];
         let chunk = Chunk { ends_group: true, written_at: 7, payload: b"x" };

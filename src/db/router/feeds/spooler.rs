@@ -200,7 +200,7 @@ impl Spooler<'_> {
 
         match self.store(spool, Vec::new()).await {
             Ok(()) => {
-                tracing::warn!(feed = %name, "the feed has dropped its changes, because {cause}")
+                tracing::warn!(feed = %name, "the feed has dropped its changes, because {cause}");
             }
             // Deletes still work then, and the consumer also gets a reset for missing chunks.
             Err(error) if matches!(error.reason(), Reason::DiskFull | Reason::Quota) => {}

@@ -245,7 +245,8 @@ mod tests {
         for (backoff, deliveries, expected) in
             [(5, 1, 5), (5, 3, 20), (5, 1_000, 3_600), (86_400, 9, 86_400), (0, 9, 0)]
         {
-            let job = JobDocument { backoff, deliveries, ..JobDocument::decode(&stored).unwrap() };
+            let job =
+                JobDocument { deliveries, backoff, ..JobDocument::decode(&stored).expect("valid") };
             assert_eq!(job.next_backoff(), expected);
         }
     }
@@ -254,7 +255,7 @@ mod tests {
     fn largest_envelope_is_within_its_limit() {
         let stored = Value::Json(STORED.into());
         let last_error = "\u{1}".repeat(ERROR_BYTES_MAX);
-        let job = JobDocument { last_error, ..JobDocument::decode(&stored).unwrap() };
+        let job = JobDocument { last_error, ..JobDocument::decode(&stored).expect("valid") };
         assert!(job.encode().bytes().len() + 100 < ENVELOPE_BYTES);
     }
 
@@ -268,7 +269,7 @@ mod tests {
             let [left, right] = [left, right].map(|(time_ns, id)| JobKey { time_ns, id: JobId(id) });
             prop_assert_eq!(left.cmp(&right), left.to_string().cmp(&right.to_string()));
 
-            let claim = Claim { queue: Name::new("a.b", "queue").unwrap(), job: left, delivery: 7 };
+            let claim = Claim { queue: Name::new("a.b", "queue").expect("valid"), job: left, delivery: 7 };
             prop_assert_eq!(Claim::parse(&claim.to_string()).ok(), Some(claim));
             prop_assert!(Claim::parse(&noise).is_err());
         }

@@ -108,7 +108,7 @@ fn feed_keeps_its_changes_up_to_four_times_the_size_limit() {
     let bench = Bench::new();
     let limits = ChangeLogLimits { bytes: 1_000, ..LIMITS };
     let keep = || wait(bench.shard().keep_history(limits, async { Some(3) })).expect("is done");
-    let put = |count| (0..count).for_each(|_| drop(bench.put("a", &"3".repeat(100))));
+    let put = |count| (0..count).for_each(|_| _ = bench.put("a", &"3".repeat(100)));
     keep();
     keep();
 
