@@ -6,8 +6,9 @@ use futures::future::try_join_all;
 use kvstore_core::access::Role;
 use kvstore_core::error::Reason;
 use kvstore_net::proto::v1::{
-    ClaimJobsRequest, CreateFeedRequest, EnqueueOperation, GrantLeaseRequest, ListFeedsRequest,
-    Operation, RangeRequest, ReadFeedRequest, TxnRequest, operation,
+    AcknowledgeFeedRequest, ClaimJobsRequest, CreateFeedRequest, EnqueueOperation,
+    GrantLeaseRequest, ListFeedsRequest, Operation, RangeRequest, ReadFeedRequest,
+    RetryDeadJobsRequest, TxnRequest, operation,
 };
 use kvstore_simulator::{Shape, shape};
 
@@ -43,17 +44,23 @@ fn only_the_named_reader_consumes_a_feed() {
         admin.send_until_ok(CreateFeedRequest { name, prefix, user, ..Default::default() }).await?;
         admin.send_until_ok(put("secret/1", 1)).await?;
 
+        // A long poll would look up these users, which the simulated nodes do not know.
         let ada = admin.with_role("ada", Some(role(&["secret/"], &["own/"])));
-        let lease = ada.send_until_ok(GrantLeaseRequest { ttl: 600, request_id: None }).await?.id;
-        let read = ReadFeedRequest { name: "f".to_owned(), lease, wait: Some(1) };
-        while ada.send_until_ok(read.clone()).await?.changes.is_empty() {}
+        let lease = admin.send_until_ok(GrantLeaseRequest { ttl: 600, request_id: None }).await?.id;
+        let read = ReadFeedRequest { name: "f".to_owned(), lease, wait: Some(5) };
+        let mut token = String::new();
+        while token.is_empty() {
+            token = admin.send_until_ok(read.clone()).await?.token;
+        }
+        let acknowledge = AcknowledgeFeedRequest { name: "f".to_owned(), lease, token };
+        assert!(!is_denied(&ada, acknowledge.clone()).await);
 
         let bob = admin.with_role("bob", Some(role(&["secret/"], &["own/"])));
-        assert!(is_denied(&bob, read.clone()).await);
+        assert!(is_denied(&bob, acknowledge.clone()).await);
         assert!(bob.send_until_ok(ListFeedsRequest {}).await?.feeds.is_empty());
 
         let demoted = admin.with_role("ada", Some(role(&[".", ".feeds/"], &["own/"])));
-        assert!(is_denied(&demoted, read).await);
+        assert!(is_denied(&demoted, acknowledge).await);
         assert_eq!(demoted.send_until_ok(ListFeedsRequest {}).await?.feeds[0].prefix, None);
         let copies = RangeRequest { prefix: Some(".feeds/".to_owned()), ..Default::default() };
         assert!(is_denied(&demoted, copies).await);
@@ -71,7 +78,8 @@ fn producer_cannot_read_jobs_or_use_another_queue() {
         assert!(is_denied(&producer, claim("a")).await);
 
         let worker = admin.with_role("bob", Some(role(&[".queues/a/"], &[".queues/a/"])));
-        assert!(!is_denied(&worker, claim("a")).await);
+        let retry = RetryDeadJobsRequest { queue: "a".to_owned(), ..Default::default() };
+        assert!(!is_denied(&worker, retry).await);
         assert!(is_denied(&worker, claim("ab")).await);
         Ok(())
     });

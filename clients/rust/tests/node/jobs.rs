@@ -69,7 +69,11 @@ async fn batch_returns_after_a_lost_lease_and_after_an_error() -> Result<()> {
     let handler = async |batch: FeedBatch| -> Result<(), Error> {
         assert_eq!(batch.changes.len(), 1);
         let feeds = client.list_feeds().await?;
-        let lease = feeds.iter().find(|it| it.name == name).and_then(|it| it.lease).unwrap();
+        let lease = feeds
+            .iter()
+            .find(|it| it.name == name)
+            .and_then(|it| it.lease)
+            .expect("the feed is listed");
         holders.lock().push(lease);
 
         if holders.lock().len() == 1 {
@@ -83,7 +87,12 @@ async fn batch_returns_after_a_lost_lease_and_after_an_error() -> Result<()> {
     );
 
     assert!(matches!(holders.into_inner()[..], [first, second] if first != second));
-    let feed = client.list_feeds().await?.into_iter().find(|it| it.name == name).unwrap();
+    let feed = client
+        .list_feeds()
+        .await?
+        .into_iter()
+        .find(|it| it.name == name)
+        .expect("the feed is listed");
     assert!(feed.lag_bytes > 0 && feed.lease.is_none(), "{feed:?}");
     client.delete_feed(name).await.map(drop)
 }

@@ -21,6 +21,7 @@
 
 mod catalog;
 mod consumer;
+#[cfg(any(test, feature = "testing"))]
 pub(super) mod fuzzing;
 mod maintenance;
 mod rows;

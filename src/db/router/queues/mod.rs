@@ -20,6 +20,7 @@ mod claims;
 mod dispatcher;
 mod enqueue;
 mod forwarding;
+#[cfg(any(test, feature = "testing"))]
 pub(super) mod fuzzing;
 mod job;
 mod survey;
